@@ -80,6 +80,10 @@ impl Socket {
         !self.rooms().is_disjoint(rooms)
     }
 
+    fn is_in_own_room(&self) -> bool {
+        self.rooms().contains(self.sid.as_str())
+    }
+
     pub fn epoch(&self) -> Option<SessionEpoch> {
         Some(SessionEpoch { sid: self.sid.clone(), generation: self.generation? })
     }
@@ -142,14 +146,13 @@ impl SocketTable {
 
     /// Joins or leaves rooms. Does nothing for a socket that is not subscribed.
     pub fn change_rooms(&mut self, id: SocketId, rooms: &[String], join: bool) {
-        if let Some(socket) = self.sockets.get_mut(&id) {
-            let was_in_own_room = socket.rooms().contains(socket.sid.as_str());
-            self.namespaces.change_rooms(&socket.ns, &id, &mut socket.rooms, rooms, join);
-            if socket.rooms().contains(socket.sid.as_str()) {
-                self.outside_own_room.remove(&id);
-            } else if was_in_own_room {
-                self.outside_own_room.insert(id);
-            }
+        let Some(socket) = self.sockets.get_mut(&id) else { return };
+        let was_in_own_room = socket.is_in_own_room();
+        self.namespaces.change_rooms(&socket.ns, &id, &mut socket.rooms, rooms, join);
+        if socket.is_in_own_room() {
+            self.outside_own_room.remove(&id);
+        } else if was_in_own_room {
+            self.outside_own_room.insert(id);
         }
     }
 
@@ -157,8 +160,9 @@ impl SocketTable {
     pub fn with_sids(&self, ns: &str, sids: &[String]) -> Vec<SocketId> {
         let wanted = BTreeSet::from_iter(sids.iter().map(String::as_str));
         let is_wanted = |socket: &Socket| socket.ns == ns && wanted.contains(socket.sid.as_str());
+        let own_rooms = sids;
         let mut candidates = self.outside_own_room.clone();
-        candidates.extend(self.in_rooms(ns, sids));
+        candidates.extend(self.in_rooms(ns, own_rooms));
         candidates.into_iter().filter(|id| self.get(*id).is_some_and(is_wanted)).collect()
     }
 

@@ -125,12 +125,13 @@ mod tests {
 
     #[test]
     fn reasons_are_bounded_and_no_client_is_left_out() {
-        let stops_twice = 20;
-        let mut log = log_with_stops((0..40).chain([stops_twice]));
-        (0..100).for_each(|nth| log.count_reconnect(stops_twice, &format!("{nth}{}", "é".repeat(1000))));
+        let last_worker = 20;
+        let mut log = log_with_stops((0..40).chain([last_worker]));
+        (0..100).for_each(|nth| log.count_reconnect(last_worker, &format!("{nth}{}", "é".repeat(1000))));
         let stops = log.report(START);
         let reasons = &stops[STOPS_MAX - 1].reconnected;
-        assert_eq!((reasons.len(), reasons.values().sum::<u64>()), (REASONS_MAX + 1, 100));
+        assert_eq!(reasons.len(), REASONS_MAX + 1, "one more for OTHER_REASONS");
+        assert_eq!(reasons.values().sum::<u64>(), 100);
         assert!(reasons.keys().all(|why| why.chars().count() <= REASON_CHARS_MAX));
     }
 }

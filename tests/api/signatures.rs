@@ -36,7 +36,7 @@ impl Api {
         let mut public_paths: HashMap<Id, Vec<String>> = HashMap::new();
         for listed in listing.items() {
             let item = &krate.index[&listed.id()];
-            if !is_promise(item, listed.parent_id().map(|id| &krate.index[&id])) {
+            if !is_compatibility_promise(item, listed.parent_id().map(|id| &krate.index[&id])) {
                 continue;
             }
             let mut line = listed.to_string();
@@ -60,21 +60,21 @@ impl Api {
             let is_type =
                 matches!(definition.kind, ItemKind::Struct | ItemKind::Enum | ItemKind::Trait | ItemKind::TypeAlias);
             if is_type && definition.crate_id == LOCAL_CRATE {
-                self.add_type(&definition.path, public_paths.remove(id).unwrap_or_default());
+                self.choose_canonical_path(&definition.path, public_paths.remove(id).unwrap_or_default());
             }
         }
         Ok(())
     }
 
-    /// Chooses a type's canonical path: its shortest public one, preferably among those that are not aliases.
-    fn add_type(&mut self, definition: &[String], public_paths: Vec<String>) {
+    /// Chooses a type's shortest public path, preferably one that only omits segments of the defining path.
+    fn choose_canonical_path(&mut self, definition: &[String], public_paths: Vec<String>) {
         let [crate_name, .., name] = definition else { return };
         // A signature may mention a type without a public path. Such a type may move freely.
         let unnameable = format!("{crate_name}::_::{name}");
         let is_alias =
             |path: &str| path.split("::").any(|segment| !definition.iter().any(|defined| defined == segment));
-        let shortest = public_paths.iter().min_by_key(|path| (is_alias(path), path.len(), *path));
-        let canonical = shortest.cloned().unwrap_or(unnameable);
+        let preferred = public_paths.iter().min_by_key(|path| (is_alias(path), path.len(), *path));
+        let canonical = preferred.cloned().unwrap_or(unnameable);
         for path in public_paths.into_iter().chain([definition.join("::")]) {
             self.canonical_paths.insert(path, canonical.clone());
         }
@@ -87,36 +87,42 @@ impl Api {
     /// Replaces type paths with their canonical ones, except in declarations, because every alias must be kept.
     pub fn with_canonical_paths(&self, line: &str) -> String {
         let mut result = String::new();
-        for piece in line.split_inclusive(is_outside_path) {
-            let path = piece.trim_end_matches(is_outside_path).trim_end_matches(':');
+        for path_and_delimiter in line.split_inclusive(is_path_delimiter) {
+            let path = path_and_delimiter.trim_end_matches(is_path_delimiter).trim_end_matches(':');
             let is_declared_here = TYPE_DECLARATIONS.iter().any(|keywords| result.ends_with(keywords));
             // The path that a line declares stays, but a type that encloses it is still replaced.
             let replaceable = if is_declared_here { parent_path(path) } else { Some(path) };
-            let mut prefixes = iter::successors(replaceable, |prefix| parent_path(prefix));
-            let longest_type = prefixes.find(|prefix| self.canonical_paths.contains_key(*prefix));
-            match longest_type {
-                Some(prefix) => result.extend([self.canonical_paths[prefix].as_str(), &piece[prefix.len()..]]),
-                None => result.push_str(piece),
+            match replaceable.and_then(|path| self.longest_type_prefix(path)) {
+                Some(type_path) => {
+                    result.push_str(&self.canonical_paths[type_path]);
+                    result.push_str(&path_and_delimiter[type_path.len()..]);
+                }
+                None => result.push_str(path_and_delimiter),
             }
         }
         result
     }
+
+    fn longest_type_prefix<'a>(&self, path: &'a str) -> Option<&'a str> {
+        let mut prefixes = iter::successors(Some(path), |prefix| parent_path(prefix));
+        prefixes.find(|prefix| self.canonical_paths.contains_key(*prefix))
+    }
 }
 
 fn item_path(line: &str) -> &str {
-    line.split(is_outside_path).find(|word| word.starts_with("moim")).unwrap_or_default().trim_end_matches(':')
+    line.split(is_path_delimiter).find(|word| word.starts_with("moim")).unwrap_or_default().trim_end_matches(':')
 }
 
 fn parent_path(path: &str) -> Option<&str> {
     path.rsplit_once("::").map(|(parent, _)| parent)
 }
 
-fn is_outside_path(c: char) -> bool {
+fn is_path_delimiter(c: char) -> bool {
     !c.is_alphanumeric() && c != '_' && c != ':'
 }
 
-/// Returns false for lines that promise nothing or follow from other lines.
-fn is_promise(item: &Item, parent: Option<&Item>) -> bool {
+/// Returns false for items that downstream code cannot rely on, or that follow from other items.
+fn is_compatibility_promise(item: &Item, parent: Option<&Item>) -> bool {
     let parent = parent.map(|parent| &parent.inner);
     match (&item.inner, parent) {
         (ItemEnum::Impl(block), _) => match &block.trait_ {

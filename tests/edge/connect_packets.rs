@@ -33,7 +33,7 @@ async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
     };
     node.io.ns("/slow", connected.with(wait_for_permit));
     let refuses = async |Data::<Value>(auth)| if auth == json!({"n": 1}) { Err("unauthorized") } else { Ok(()) };
-    node.io.ns("/never", connected.with(refuses));
+    node.io.ns("/picky", connected.with(refuses));
     (node, slow_permits)
 }
 
@@ -51,13 +51,13 @@ async fn send_packets(ws: &mut WebSocket, packets: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
+async fn second_connect_to_a_joined_namespace_closes_the_websocket() {
     let (node, _slow_permits) = start_three_namespace_node().await;
     for (first, second) in [
         ("40", "40"),
         ("40", "40/,{}"),
-        ("40/never,{\"n\":2}", "40/never,{\"n\":2}"),
-        ("40/never,{\"n\":2}", "40/never,{\"n\":3}"),
+        ("40/picky,{\"n\":2}", "40/picky,{\"n\":2}"),
+        ("40/picky,{\"n\":2}", "40/picky,{\"n\":3}"),
     ] {
         let mut ws = node.open_websocket().await;
         send_packets(&mut ws, &[first]).await;
@@ -65,8 +65,12 @@ async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
         send_packets(&mut ws, &[second]).await;
         assert_eq!(next_websocket_text(&mut ws).await, None, "{first} {second}");
     }
+    wait_until("no transport is left", || node.transports.is_empty()).await;
+}
 
-    // The first CONNECT is still pending, and the second has different credentials.
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_with_other_credentials_than_the_pending_one_closes_the_websocket() {
+    let (node, _slow_permits) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
     send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":2}"]).await;
     assert_eq!(next_websocket_text(&mut ws).await, None);
@@ -82,7 +86,8 @@ async fn events_right_behind_a_connect_wait_for_its_reply() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     slow_permits.add_permits(1);
     let mut seen = Vec::new();
-    for _ in 0..4 {
+    let reply_ready_and_two_echoes = 4;
+    for _ in 0..reply_ready_and_two_echoes {
         seen.push(next_websocket_text(&mut ws).await.expect("it stays connected"));
     }
     assert!(seen[0].starts_with("40/slow,{"), "{seen:?}");
@@ -101,12 +106,12 @@ async fn transport_can_be_cut_while_events_wait_for_a_connect_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn duplicate_connect_gets_one_reply() {
+async fn duplicate_of_a_pending_connect_gets_no_second_reply() {
     let (node, slow_permits) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
-    // The reply from `/never` shows that the node has read both CONNECTs before it.
-    send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":1}", "40/never,{\"n\":2}"]).await;
-    expect_packet_prefixes(&mut ws, &["40/never,{", "42/never,"]).await;
+    // The reply from `/picky` shows that the node has read both CONNECTs before it.
+    send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":1}", "40/picky,{\"n\":2}"]).await;
+    expect_packet_prefixes(&mut ws, &["40/picky,{", "42/picky,"]).await;
     slow_permits.add_permits(2);
     expect_packet_prefixes(&mut ws, &["40/slow,{", "42/slow,"]).await;
 
@@ -124,13 +129,13 @@ async fn connect_may_be_repeated_after_a_leave_or_refusal() {
     for _ in 0..3 {
         send_packets(&mut ws, &["40"]).await;
         expect_packet_prefixes(&mut ws, &["40{", "42["]).await;
-        send_packets(&mut ws, &["41", "40/never,{\"n\":1}"]).await;
-        expect_packet_prefixes(&mut ws, &["44/never,"]).await;
+        send_packets(&mut ws, &["41", "40/picky,{\"n\":1}"]).await;
+        expect_packet_prefixes(&mut ws, &["44/picky,"]).await;
         send_packets(&mut ws, &["40/nowhere,"]).await;
         expect_packet_prefixes(&mut ws, &["44/nowhere,"]).await;
-        send_packets(&mut ws, &["40/never,{\"n\":2}"]).await;
-        expect_packet_prefixes(&mut ws, &["40/never,{", "42/never,"]).await;
-        send_packets(&mut ws, &["41/never,"]).await;
+        send_packets(&mut ws, &["40/picky,{\"n\":2}"]).await;
+        expect_packet_prefixes(&mut ws, &["40/picky,{", "42/picky,"]).await;
+        send_packets(&mut ws, &["41/picky,"]).await;
     }
 }
 
@@ -146,7 +151,7 @@ async fn harmless_repeats_of_a_connect_keep_the_polling_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ignored_connect_in_any_post_closes_the_polling_session() {
+async fn conflicting_connects_in_one_post_close_the_polling_session() {
     let (node, _slow_permits) = start_three_namespace_node().await;
     let unknown = unknown_sid_response();
 
@@ -156,8 +161,12 @@ async fn ignored_connect_in_any_post_closes_the_polling_session() {
         assert_eq!(node.request("POST", &path, body).await, unknown, "{body}");
         assert_eq!(node.get(&path).await, unknown);
     }
+}
 
-    // The first CONNECT was in an earlier POST.
+#[tokio::test(flavor = "multi_thread")]
+async fn second_connect_in_a_later_post_closes_the_polling_session() {
+    let (node, _slow_permits) = start_three_namespace_node().await;
+    let unknown = unknown_sid_response();
     let path = node.open_ready_polling_session().await;
     let mut poll = node.start_request("GET", &path, "").await;
     assert_eq!(node.request("POST", &path, "40").await, unknown);
@@ -168,15 +177,15 @@ async fn ignored_connect_in_any_post_closes_the_polling_session() {
 async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
     let (node, _slow_permits) = start_three_namespace_node().await;
     let path = node.open_polling_session().await;
-    node.post(&path, "40\x1e40/never,{\"n\":2}").await;
+    node.post(&path, "40\x1e40/picky,{\"n\":2}").await;
     poll_for_packet(&node, &path, "42").await;
     let mut ws = node.try_upgrade(&path).await.unwrap();
     send_packets(&mut ws, &["2probe"]).await;
     while next_websocket_text(&mut ws).await.unwrap() != "3probe" {}
 
     // Send everything at once: the packets behind the upgrade packet (`5`) must not be lost.
-    send_packets(&mut ws, &["5", "41/never,", "40/never,{\"n\":2}"]).await;
-    while !next_websocket_text(&mut ws).await.unwrap().starts_with("40/never,") {}
+    send_packets(&mut ws, &["5", "41/picky,", "40/picky,{\"n\":2}"]).await;
+    while !next_websocket_text(&mut ws).await.unwrap().starts_with("40/picky,") {}
 
     // `/` was already joined by POST, so this CONNECT closes the WebSocket.
     send_packets(&mut ws, &["40"]).await;

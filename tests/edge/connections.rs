@@ -36,7 +36,8 @@ async fn connect_reply_is_replaced_in_each_namespace() {
     send_packet(&mut ws, "40").await;
     send_packet(&mut ws, "40/group-chat,").await;
     let mut seen = Vec::new();
-    for _ in 0..4 {
+    let two_replies_and_two_ready_events = 4;
+    for _ in 0..two_replies_and_two_ready_events {
         seen.push(next_websocket_text(&mut ws).await.unwrap());
     }
     assert_both_namespaces_connected(seen);
@@ -134,7 +135,8 @@ async fn first_offered_subprotocol_is_selected() {
         let mut request = url.into_client_request().unwrap();
         request.headers_mut().insert("sec-websocket-protocol", "v1.token, v2".parse().unwrap());
         let tcp = TcpStream::connect(&node.address).await.unwrap();
-        let (_ws, response) = tokio_tungstenite::client_async(request, tcp).await.expect("as a browser would have it");
+        let handshake = tokio_tungstenite::client_async(request, tcp).await;
+        let (_ws, response) = handshake.expect("like a browser, this client fails unless a subprotocol is selected");
         assert_eq!(response.headers()["sec-websocket-protocol"], "v1.token");
     }
 }
@@ -158,9 +160,10 @@ async fn unknown_transports_and_sids_get_socket_io_errors() {
     let old = (400, r#"{"code":5,"message":"Unsupported protocol version"}"#.to_owned());
     assert_eq!(node.get("/socket.io/?EIO=3&transport=polling").await, old);
 
-    let stale = polling_id::encode_polling_id(TEST_NODE_ID, "AAAAAAAAAAAAAAHs".parse().unwrap());
-    let elsewhere = polling_id::encode_polling_id(TEST_NODE_ID + 1, "AAAAAAAAAAAAAAHs".parse().unwrap());
-    for sid in ["AAAAAAAAAAAAAAHs", "x", "", &stale, &elsewhere] {
+    let absent_sid = "AAAAAAAAAAAAAAHs";
+    let on_this_node = polling_id::encode_polling_id(TEST_NODE_ID, absent_sid.parse().unwrap());
+    let on_another_node = polling_id::encode_polling_id(TEST_NODE_ID + 1, absent_sid.parse().unwrap());
+    for sid in [absent_sid, "x", "", &on_this_node, &on_another_node] {
         let response = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={sid}")).await;
         assert_eq!(response, unknown_sid_response(), "{sid}");
     }
@@ -181,7 +184,7 @@ async fn connection_over_capacity_is_rejected_until_a_slot_is_free() {
     let ws = node.open_websocket().await;
     let _second = node.open_websocket().await;
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "full".to_owned()));
-    assert_eq!(node.get("/livez").await, (200, "live".to_owned()), "a supervisor would restart it");
+    assert_eq!(node.get("/livez").await, (200, "live".to_owned()), "a supervisor must not restart a full node");
 
     drop(ws);
     let reconnect = async {
@@ -232,7 +235,7 @@ async fn a_thousand_connects_leak_no_transport() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_websocket_is_detected_from_its_stream() {
+async fn websocket_session_cannot_be_polled_and_ends_with_its_connection() {
     let node = ClientPortFixture::start_default().await;
     let (transports, mut seen) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| {
@@ -243,10 +246,9 @@ async fn lost_websocket_is_detected_from_its_stream() {
     let (sid, transport) = timeout(TEST_WAIT_TIMEOUT, seen.recv()).await.unwrap().unwrap();
     assert!(transport.is_websocket());
     assert_eq!(transport.client_address(), ws.get_ref().local_addr().unwrap());
-    // A session that began as a WebSocket cannot be polled or upgraded, whatever id a client makes up for it.
-    for id in [sid.to_string(), polling_id::encode_polling_id(TEST_NODE_ID, sid)] {
-        let again = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await;
-        assert_eq!(again, unknown_sid_response());
+    for guessed_id in [sid.to_string(), polling_id::encode_polling_id(TEST_NODE_ID, sid)] {
+        let poll = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={guessed_id}")).await;
+        assert_eq!(poll, unknown_sid_response());
     }
     ws.close(None).await.unwrap();
     timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("in time");
@@ -311,9 +313,29 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
     );
 }
 
+const QUEUE_LIMIT: usize = 200_000;
+
+/// Returns how many numbered events were sent before one failed, and the error. It keeps pace with the writer until
+/// TCP blocks it, and only then overflows the queue.
+async fn send_until_overflow(sink: &SocketSink) -> (usize, SocketSinkError) {
+    let filler = "x".repeat(10_000);
+    let mut sent = 0;
+    let mut is_writer_stuck = false;
+    loop {
+        let json = format!(r#"{{"n":{sent},"f":"{filler}"}}"#);
+        match sink.send_event(&EncodedEvent::from_json("message", json).unwrap()) {
+            Ok(()) => sent += 1,
+            Err(why) => return (sent, why),
+        }
+        if !is_writer_stuck {
+            let half_drained = sink.transport().wait_until_drained(QUEUE_LIMIT / 2);
+            is_writer_stuck = timeout(Duration::from_millis(200), half_drained).await.is_err();
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_delivered_after_a_queue_overflow() {
-    const QUEUE_LIMIT: usize = 200_000;
     let node = ClientPortFixture::start_default().await;
     let (outcome_tx, mut outcome_rx) = mpsc::unbounded_channel();
     let (disconnect_tx, mut disconnect_rx) = mpsc::unbounded_channel();
@@ -327,22 +349,7 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
         let sink = Arc::new(SocketSink::new(&hub, socket.clone(), transport).unwrap().with_limit(QUEUE_LIMIT));
         let outcome_tx = outcome_tx.clone();
         socket.on("go", async move |ack: AckHandle| {
-            // Keep pace with the writer until TCP blocks it, then overflow the queue.
-            let filler = "x".repeat(10_000);
-            let mut sent = 0;
-            let mut is_writer_stuck = false;
-            let why = loop {
-                let json = format!(r#"{{"n":{sent},"f":"{filler}"}}"#);
-                match sink.send_event(&EncodedEvent::from_json("message", json).unwrap()) {
-                    Ok(()) => sent += 1,
-                    Err(why) => break why,
-                }
-                if !is_writer_stuck {
-                    let half_drained = sink.transport().wait_until_drained(QUEUE_LIMIT / 2);
-                    is_writer_stuck = timeout(Duration::from_millis(200), half_drained).await.is_err();
-                }
-            };
-
+            let (sent, why) = send_until_overflow(&sink).await;
             let small = EncodedEvent::from_json("message", r#"{"n":"after the gap"}"#.to_owned()).unwrap();
             assert_eq!(sink.send_event(&small), Err(why));
             assert_eq!(sink.send_ack(ack, &RawValue::from_string("true".to_owned()).unwrap()), Err(why));
@@ -365,11 +372,8 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
 
     let mut received = 0;
     while let Some(packet) = next_websocket_text(&mut ws).await {
-        assert!(
-            packet.starts_with(&format!(r#"42["message",{{"n":{received},"#)),
-            "{}",
-            &packet[..packet.len().min(40)]
-        );
+        let next_numbered_event = format!(r#"42["message",{{"n":{received},"#);
+        assert!(packet.starts_with(&next_numbered_event), "{}", &packet[..packet.len().min(40)]);
         received += 1;
     }
     assert!(received > 0 && received <= sent, "{received} of {sent}");
@@ -405,7 +409,7 @@ async fn leaving_one_namespace_keeps_the_connection_open() {
     let event = EncodedEvent::from_json("message", "1".to_owned()).unwrap();
     assert_eq!(group_sink.send_event(&event), Err(SocketSinkError::Closed));
     assert_eq!(group_sink.close_reason(), Some(SocketSinkError::Closed));
-    assert_eq!(group_sink.transport().queued_bytes(), 0, "nobody waits for bytes that were not written");
+    assert_eq!(group_sink.transport().queued_bytes(), 0, "the refused event is not counted as queued");
     root_sink.send_event(&event).unwrap();
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40/group-chat,{"));
@@ -420,7 +424,7 @@ async fn too_many_pending_substitutions_cut_the_connection() {
         for n in 0..PENDING_SUBSTITUTIONS_MAX {
             assert!(!transport.is_closed());
             transport.substitute_outbound_packet(PacketSubstitution::Exact {
-                from: format!("never {n}").into_bytes(),
+                from: format!("a packet that is never sent, so this stays pending {n}").into_bytes(),
                 to: Vec::new(),
             });
         }

@@ -30,6 +30,9 @@ use tokio_tungstenite::{WebSocketStream, tungstenite::client::IntoClientRequest}
 
 use crate::harness::client_port::*;
 
+const NODE_A: u64 = 1;
+const NODE_B: u64 = 2;
+
 /// The nodes that are up, by id.
 type Peers = Arc<Mutex<HashMap<u64, TunnelEndpoint>>>;
 
@@ -90,8 +93,8 @@ struct NodePair {
 
 async fn start_proxying_node_pair() -> NodePair {
     let peers = Peers::default();
-    let (a, a_proxy) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
-    let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
+    let (a, a_proxy) = start_proxying_node(NODE_A, &peers, ClientPortLimits::default()).await;
+    let (b, _) = start_proxying_node(NODE_B, &peers, ClientPortLimits::default()).await;
     NodePair { a, a_proxy, b, peers }
 }
 
@@ -132,14 +135,14 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
     for _ in 0..50 {
         a.post(&path, "3").await;
     }
-    assert!(peers.lock().unwrap()[&2].dial_count < 10, "tunnels are reused");
+    assert!(peers.lock().unwrap()[&NODE_B].dial_count < 10, "tunnels are reused");
 
     let mut ws = upgrade_through(&a, &path).await;
     send_packet(&mut ws, "41").await;
     connect_until_ready(&mut ws, "").await;
     let transport = b.transports.all().pop().unwrap();
     assert!(transport.is_proxied() && transport.is_websocket());
-    assert_eq!(transport.client_address(), ws.get_ref().local_addr().unwrap(), "the client's address came along");
+    assert_eq!(transport.client_address(), ws.get_ref().local_addr().unwrap(), "the client's address is forwarded");
     assert_eq!((a_proxy.websocket_count(), b.transports.proxied_count()), (1, 1));
 
     drop(ws);
@@ -153,8 +156,8 @@ async fn client_address_from_a_balancer_is_forwarded() {
     let peers = Peers::default();
     let proxy_protocol = false;
     let proxies = TrustedProxies::new(&["127.0.0.1/32".parse().unwrap()], "x-forwarded-for", proxy_protocol).unwrap();
-    let (a, _) = start_proxying_node(1, &peers, ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
-    let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
+    let (a, _) = start_proxying_node(NODE_A, &peers, ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
+    let (b, _) = start_proxying_node(NODE_B, &peers, ClientPortLimits::default()).await;
     let path = b.open_polling_session().await;
     let url = format!("ws://{}{}", a.address, path.replace("polling", "websocket"));
     let mut request = url.into_client_request().unwrap();
@@ -168,35 +171,40 @@ async fn client_address_from_a_balancer_is_forwarded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ignored_connect_in_a_proxied_post_ends_the_session() {
+async fn second_connect_in_a_proxied_post_ends_the_session() {
     let NodePair { a, b, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
-    a.post(&path, "41\x1e40").await;
+    let leave_and_rejoin = "41\x1e40";
+    a.post(&path, leave_and_rejoin).await;
     poll_for_packet(&a, &path, "42").await;
     assert_eq!(a.request("POST", &path, "40").await, unknown_sid_response());
     wait_until("no transport is left", || b.transports.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ignored_connect_on_a_proxied_websocket_ends_the_session() {
+async fn second_connect_on_a_proxied_websocket_ends_the_session() {
     let NodePair { a, b, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     let mut ws = upgrade_through(&a, &path).await;
     send_packet(&mut ws, "41").await;
     send_packet(&mut ws, "40").await;
-    assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
+    assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"), "a CONNECT after leaving is accepted");
     send_packet(&mut ws, "40").await;
     while next_websocket_text(&mut ws).await.is_some() {}
     wait_until("no transport is left", || b.transports.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proxied_request_is_not_proxied_again() {
+async fn tunnels_neither_proxy_again_nor_open_sessions_and_clients_cannot_release_one() {
     let NodePair { a: _a, b, peers, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
-    assert_eq!(get_through_tunnel(&peers, 1, &path).await, unknown_sid_response(), "for a session of another node");
-    assert_eq!(peers.lock().unwrap()[&2].dial_count, 0, "no tunnel was opened");
-    let open = get_through_tunnel(&peers, 1, "/socket.io/?EIO=4&transport=polling").await;
+    assert_eq!(
+        get_through_tunnel(&peers, NODE_A, &path).await,
+        unknown_sid_response(),
+        "for a session of another node"
+    );
+    assert_eq!(peers.lock().unwrap()[&NODE_B].dial_count, 0, "no tunnel was opened");
+    let open = get_through_tunnel(&peers, NODE_A, "/socket.io/?EIO=4&transport=polling").await;
     assert_eq!(open, (400, r#"{"code":3,"message":"Bad request"}"#.to_owned()), "no session is opened either");
     assert_eq!(b.request("DELETE", &path, "").await.0, 400, "only a node may release a proxied session");
 }
@@ -239,7 +247,8 @@ async fn leaving_node_releases_its_proxied_clients() {
     let mut waiting = a.start_request("GET", &polling_path, "").await;
     let upgraded_path = b.open_ready_polling_session().await;
     let mut ws = upgrade_through(&a, &upgraded_path).await;
-    wait_until("both are proxied", || a_proxy.len() == 2 && b.transports.proxied_count() == 1).await;
+    wait_until("the poll and the WebSocket are proxied", || a_proxy.len() == 2 && b.transports.proxied_count() == 1)
+        .await;
 
     let release_all = async {
         while !a_proxy.is_empty() {
@@ -252,7 +261,7 @@ async fn leaving_node_releases_its_proxied_clients() {
     assert_eq!(poll_response, (200, "6".to_owned()), "a noop makes the client poll again, elsewhere");
     assert_eq!(websocket_text, None, "the session's node closes the WebSocket");
     wait_until("only the polling session is left", || b.transports.len() == 1).await;
-    b.post(&polling_path, "3").await;
+    assert_eq!(b.request("POST", &polling_path, "3").await, (200, "ok".to_owned()), "the polling session still works");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -261,7 +270,7 @@ async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
     let path = b.open_ready_polling_session().await;
     // Replace `b` with a listener that accepts tunnels and never responds.
     let unresponsive = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let real_endpoint = peers.lock().unwrap().insert(2, TunnelEndpoint::new(&unresponsive)).unwrap();
+    let real_endpoint = peers.lock().unwrap().insert(NODE_B, TunnelEndpoint::new(&unresponsive)).unwrap();
     let acceptor = tokio::spawn(async move {
         let mut tunnels = Vec::new();
         loop {
@@ -271,11 +280,11 @@ async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
     assert_eq!(a.get(&path).await, unknown_sid_response(), "the node does not respond");
     acceptor.abort();
     assert_eq!(a.get(&path).await, unknown_sid_response(), "the node's port is closed");
-    peers.lock().unwrap().remove(&2);
+    peers.lock().unwrap().remove(&NODE_B);
     assert_eq!(a.get(&path).await, unknown_sid_response(), "the node is known to be down");
 
-    // The session works again once `b` is back, until it dies while a poll waits.
-    peers.lock().unwrap().insert(2, real_endpoint);
+    // The session works again once `b` is reachable, until `b` shuts down during a poll.
+    peers.lock().unwrap().insert(NODE_B, real_endpoint);
     a.post(&path, "3").await;
     let mut waiting = a.start_request("GET", &path, "").await;
     wait_for_pending_poll(&b).await;
@@ -290,23 +299,23 @@ async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
 async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
     let peers = Peers::default();
     let (a, proxy) = start_proxying_node(
-        1,
+        NODE_A,
         &peers,
         ClientPortLimits { stall_timeout: Duration::from_secs(1), ..ClientPortLimits::default() },
     )
     .await;
-    let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
+    let (b, _) = start_proxying_node(NODE_B, &peers, ClientPortLimits::default()).await;
     let hub = b.hub.clone();
     b.io.ns("/flood", async move |socket: SocketRef| {
         let transport = service::transport_of_socket(&socket).unwrap();
         let sink = SocketSink::new(&hub, socket, transport).unwrap().with_limit(200_000);
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
         // Keep pace with the writer until TCP blocks it, then overflow the queue.
-        let mut stuck = false;
+        let mut is_writer_stuck = false;
         while sink.send_event(&filler).is_ok() {
-            if !stuck {
-                let drained = sink.transport().wait_until_drained(100_000);
-                stuck = timeout(Duration::from_millis(300), drained).await.is_err();
+            if !is_writer_stuck {
+                let half_drained = sink.transport().wait_until_drained(100_000);
+                is_writer_stuck = timeout(Duration::from_millis(300), half_drained).await.is_err();
             }
         }
     });
@@ -321,28 +330,32 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_node_still_serves_the_clients_that_other_nodes_proxy() {
+    const CAPACITY: usize = 4;
     let peers = Peers::default();
-    let (a, _) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
+    let (a, _) = start_proxying_node(NODE_A, &peers, ClientPortLimits::default()).await;
     let (b, _) = start_proxying_node(
-        2,
+        NODE_B,
         &peers,
-        ClientPortLimits { capacity: ConnectionCapacity::new(4, Default::default()), ..ClientPortLimits::default() },
+        ClientPortLimits {
+            capacity: ConnectionCapacity::new(CAPACITY, Default::default()),
+            ..ClientPortLimits::default()
+        },
     )
     .await;
     let path = b.open_ready_polling_session().await;
-    let mut others = Vec::new();
-    let fill = async {
-        while others.len() < 4 {
+    let mut slot_holders = Vec::new();
+    let fill_all_slots = async {
+        while slot_holders.len() < CAPACITY {
             let mut tcp = TcpStream::connect(&b.address).await.unwrap();
             tcp.write_all(b"GET /readyz HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
-            let mut status = [0; 12];
-            // A slot becomes free a moment after the response.
+            let mut status = [0; "HTTP/1.1 200".len()];
+            // Retry a refusal, because the requests that opened the session may still hold their slots.
             if tcp.read_exact(&mut status).await.is_ok() && status.ends_with(b"200") {
-                others.push(tcp);
+                slot_holders.push(tcp);
             }
         }
     };
-    timeout(TEST_WAIT_TIMEOUT, fill).await.expect("capacity for all of them");
+    timeout(TEST_WAIT_TIMEOUT, fill_all_slots).await.expect("capacity for all of them");
     assert_eq!(a.request("POST", &path, "3").await.0, 200);
 }
 
@@ -352,5 +365,5 @@ async fn oversized_post_is_rejected_before_proxying() {
     let path = b.open_ready_polling_session().await;
     let large = "x".repeat(service::SocketIoSettings::default().max_payload + 1);
     assert_eq!(a.request("POST", &path, &large).await.0, 413);
-    assert_eq!(peers.lock().unwrap()[&2].dial_count, 0);
+    assert_eq!(peers.lock().unwrap()[&NODE_B].dial_count, 0);
 }

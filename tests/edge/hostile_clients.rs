@@ -55,8 +55,8 @@ impl ServerWithBystander {
         // Any packet before this ack would mean that the hostile input reached the bystander.
         let response = next_websocket_text(&mut self.bystander).await;
         let expected = format!("43{}[\"still here\"]", self.last_ack_id);
-        assert_eq!(response, Some(expected), "{group}: the other client");
-        wait_until("only the other client is left", || self.node.transports.len() == 1).await;
+        assert_eq!(response, Some(expected), "{group}: the bystander");
+        wait_until("only the bystander is left", || self.node.transports.len() == 1).await;
     }
 }
 
@@ -77,12 +77,13 @@ async fn connection_survives_packets(node: &ClientPortFixture, packets: impl Int
             return false;
         }
     }
-    if ws.send(Message::text("427[\"echo\"]")).await.is_err() {
+    let ack_id = 7;
+    if ws.send(Message::text(format!("42{ack_id}[\"echo\"]"))).await.is_err() {
         return false;
     }
     loop {
         match next_websocket_text(&mut ws).await {
-            Some(response) if response.starts_with("437") => return true,
+            Some(response) if response.starts_with(&format!("43{ack_id}")) => return true,
             Some(_) => {}
             None => return false,
         }
@@ -186,16 +187,17 @@ async fn send_reserved_event_names(node: &ClientPortFixture) {
 
 async fn send_missing_attachments(node: &ClientPortFixture) {
     let event = |declared: &str| format!("45{declared}-[\"a\",{{\"_placeholder\":true,\"num\":0}}]");
-    assert!(packet_closes_connection(node, &event("17")).await);
+    let over_the_attachment_limit = event("17");
+    assert!(packet_closes_connection(node, &over_the_attachment_limit).await);
     for declared in ["1000000", "99999999999999999999", "-1", "1.5"] {
         connection_survives_packets(node, [Message::text(event(declared))]).await;
     }
-    for packets in [
-        vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":9}]"), Message::binary(vec![0; 9])],
-        vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":\"0\"}]"), Message::binary(vec![0; 9])],
-        vec![Message::binary(vec![0; 9])],
-        vec![Message::text("452-[\"a\"]"), Message::binary(vec![0; 9]), Message::text("42[\"a\"]")],
-    ] {
+    let attachment = || Message::binary(vec![0; 9]);
+    let index_out_of_range = vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":9}]"), attachment()];
+    let index_is_a_string = vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":\"0\"}]"), attachment()];
+    let undeclared = vec![attachment()];
+    let one_of_two = vec![Message::text("452-[\"a\"]"), attachment(), Message::text("42[\"a\"]")];
+    for packets in [index_out_of_range, index_is_a_string, undeclared, one_of_two] {
         connection_survives_packets(node, packets).await;
     }
 }
@@ -264,7 +266,8 @@ async fn send_malformed_posts(node: &ClientPortFixture) {
         let path = node.open_ready_polling_session().await;
         let (status, _) = node.request("POST", &path, body).await;
         assert!([200, 400, 413].contains(&status), "{status}");
-        node.request("POST", &path, "1").await;
+        let close_packet = "1";
+        node.request("POST", &path, close_packet).await;
     }
 }
 
@@ -283,44 +286,41 @@ async fn compression_is_never_negotiated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out() {
-    if rerun_in_subprocess("hostile_clients::clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out") {
+async fn abandoned_sessions_and_slow_requests_leak_nothing_and_block_nobody() {
+    if rerun_in_subprocess("hostile_clients::abandoned_sessions_and_slow_requests_leak_nothing_and_block_nobody") {
         return;
     }
     let settings =
         service::SocketIoSettings { connect_timeout: Duration::from_secs(1), ..long_ping_timeout_settings() };
     let limits = ClientPortLimits { header_timeout: Duration::from_secs(1), ..Default::default() };
     let mut server = ServerWithBystander::start(limits, settings).await;
-    server
-        .assert_survives_input("sessions that are opened and left", async |node| {
-            let mut ids = HashSet::new();
-            for _ in 0..1_000 {
-                let (status, open) = node.get("/socket.io/?EIO=4&transport=polling").await;
-                assert_eq!(status, 200, "{open}");
-                let open: serde_json::Value = serde_json::from_str(&open[1..]).unwrap();
-                assert!(ids.insert(open["sid"].as_str().unwrap().to_owned()), "an id twice");
-            }
-        })
-        .await;
-    server
-        .assert_survives_input("connections that send one byte at a time", async |node| {
-            let mut slow = Vec::new();
-            for _ in 0..200 {
-                slow.push(TcpStream::connect(&node.address).await.unwrap());
-            }
-            for byte in b"GET /soc" {
-                for tcp in &mut slow {
-                    tcp.write_all(&[*byte]).await.ok();
-                }
-                assert!(
-                    connection_survives_packets(node, []).await,
-                    "another client is served while these are not done"
-                );
-            }
-            for mut tcp in slow {
-                let end = timeout(TEST_WAIT_TIMEOUT, tcp.read(&mut [0])).await.expect("closed in time");
-                assert!(matches!(end, Ok(0) | Err(_)), "{end:?}");
-            }
-        })
-        .await;
+    server.assert_survives_input("sessions that are opened and left", abandon_sessions).await;
+    server.assert_survives_input("connections that send one byte at a time", trickle_requests).await;
+}
+
+async fn abandon_sessions(node: &ClientPortFixture) {
+    let mut ids = HashSet::new();
+    for _ in 0..1_000 {
+        let (status, open) = node.get("/socket.io/?EIO=4&transport=polling").await;
+        assert_eq!(status, 200, "{open}");
+        let open: serde_json::Value = serde_json::from_str(&open[1..]).unwrap();
+        assert!(ids.insert(open["sid"].as_str().unwrap().to_owned()), "an id was issued twice");
+    }
+}
+
+async fn trickle_requests(node: &ClientPortFixture) {
+    let mut slow = Vec::new();
+    for _ in 0..200 {
+        slow.push(TcpStream::connect(&node.address).await.unwrap());
+    }
+    for byte in b"GET /soc" {
+        for tcp in &mut slow {
+            tcp.write_all(&[*byte]).await.ok();
+        }
+        assert!(connection_survives_packets(node, []).await, "another client is served meanwhile");
+    }
+    for mut tcp in slow {
+        let end = timeout(TEST_WAIT_TIMEOUT, tcp.read(&mut [0])).await.expect("closed by the header timeout");
+        assert!(matches!(end, Ok(0) | Err(_)), "{end:?}");
+    }
 }

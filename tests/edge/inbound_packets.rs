@@ -107,8 +107,9 @@ async fn an_event_gets_to_its_handler_whatever_its_name() {
                 format!("431{expected}")
             );
         }
-        let head = Message::text(r#"451-2["\ud30c\uc77c",{"_placeholder":true,"num":0}]"#);
-        assert_eq!(client.send_and_await(&[head, Message::binary(vec![0; 3])], "432").await, r#"432["a file"]"#);
+        let escaped_file_event = Message::text(r#"451-2["\ud30c\uc77c",{"_placeholder":true,"num":0}]"#);
+        let ack = client.send_and_await(&[escaped_file_event, Message::binary(vec![0; 3])], "432").await;
+        assert_eq!(ack, r#"432["a file"]"#);
     }
 }
 
@@ -194,8 +195,8 @@ async fn too_many_attachments_end_the_connection() {
         for message in [head].into_iter().chain(attachments) {
             ws.send(message).await.ok();
         }
-        let expected = (count == service::ATTACHMENTS_MAX).then_some(r#"437["a file"]"#);
-        assert_eq!(next_websocket_text(&mut ws).await.as_deref(), expected, "{count}");
+        let ack_if_within_limit = (count == service::ATTACHMENTS_MAX).then_some(r#"437["a file"]"#);
+        assert_eq!(next_websocket_text(&mut ws).await.as_deref(), ack_if_within_limit, "{count}");
     }
 }
 

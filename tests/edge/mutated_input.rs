@@ -41,8 +41,7 @@ const VALID_PACKET_CORPUS: [&str; 14] = [
     "0{\"sid\":\"0123456789abcdef\",\"upgrades\":[\"websocket\"],\"pingInterval\":25000,\"pingTimeout\":20000,\"maxPayload\":1000000}",
     "\x1e",
 ];
-/// Fragments that have a meaning in the protocols.
-const FUZZ_PACKET_FRAGMENTS: [&str; 16] =
+const PACKET_SYNTAX_FRAGMENTS: [&str; 16] =
     ["\"", "\\", "\\u", "[", "]", "{", "}", ",", "-", "/", "0", "9999999999", "4", "5", "\x1e", "\u{10ffff}"];
 
 /// A seeded random number generator (xorshift64*).
@@ -73,7 +72,7 @@ impl FuzzRng {
             if self.below(3) == 0 {
                 characters.drain(at.min(other)..at.max(other));
             } else {
-                let fragment = self.pick(&FUZZ_PACKET_FRAGMENTS);
+                let fragment = self.pick(&PACKET_SYNTAX_FRAGMENTS);
                 characters.splice(at..at, fragment.chars());
             }
         }
@@ -218,13 +217,14 @@ fn client_address_is_found_despite_forged_headers() {
         }
         headers.append(name, HeaderValue::from_bytes(line.as_bytes()).unwrap());
 
-        let found = proxies.client_address("10.0.0.1:7".parse().unwrap(), &headers).to_string();
+        let last_balancer = "10.0.0.1:7".parse().unwrap();
+        let found = proxies.client_address(last_balancer, &headers).to_string();
         assert_eq!(found, client, "seed {seed}: {headers:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn server_survives_mutated_proxy_headers() {
+async fn server_survives_mutated_proxy_protocol_headers() {
     let proxy_protocol = true;
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", proxy_protocol).unwrap();
     let node = ClientPortFixture::start(ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;

@@ -34,7 +34,8 @@ async fn connect_reply_is_replaced_over_long_polling() {
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/group-chat,").await;
     let mut seen = Vec::new();
-    while seen.len() < 4 {
+    let two_replies_and_two_ready_events = 4;
+    while seen.len() < two_replies_and_two_ready_events {
         seen.extend(node.poll_packets(&path).await);
     }
     assert_both_namespaces_connected(seen);
@@ -50,7 +51,7 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
 
     let mut waiting = node.start_request("GET", &path, "").await;
     let mut ws = node.try_upgrade(&path).await.expect("upgraded");
-    assert!(node.try_upgrade(&path).await.is_err(), "one at a time");
+    assert!(node.try_upgrade(&path).await.is_err(), "one upgrade at a time");
     send_packet(&mut ws, "2probe").await;
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     assert_eq!(read_http_response(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
@@ -111,15 +112,14 @@ async fn failed_upgrade_leaves_the_session_polling() {
     let failing_upgrades: [&[&str]; 8] =
         [&[], &["2"], &["2probe"], &["2probe", "3"], &["2probe", "50"], &["50"], &["2probes"], &["2probe", "2probe"]];
     for frames in failing_upgrades {
-        // Retry until the previous upgrade attempt is over.
-        let offered = async {
+        let upgrade_once_the_previous_attempt_is_over = async {
             loop {
                 if let Ok(ws) = node.try_upgrade(&path).await {
                     return ws;
                 }
             }
         };
-        let mut ws = timeout(TEST_WAIT_TIMEOUT, offered).await.expect("in time");
+        let mut ws = timeout(TEST_WAIT_TIMEOUT, upgrade_once_the_previous_attempt_is_over).await.expect("in time");
         for frame in frames {
             send_packet(&mut ws, frame).await;
         }
@@ -130,8 +130,25 @@ async fn failed_upgrade_leaves_the_session_polling() {
     assert!(!node.transports.all()[0].is_websocket());
 }
 
-/// This needs a poll to be pending when the WebSocket is lost. During an upgrade, however, the node releases each poll
-/// with a noop, so the test races that release, and repeats the upgrade until it wins.
+async fn poll_while_losing_websocket(
+    node: &ClientPortFixture,
+    path: &str,
+    ws: WebSocketStream<TcpStream>,
+) -> (u16, String) {
+    let mut poll = node.start_request("GET", path, "").await;
+    let mut pending_response = pin!(read_http_response(&mut poll));
+    tokio::select! {
+        biased;
+        response = &mut pending_response => response,
+        () = wait_for_pending_poll(node) => {
+            drop(ws);
+            pending_response.await
+        }
+    }
+}
+
+/// A poll must be pending when the WebSocket is lost. During an upgrade, however, the node releases each poll with a
+/// noop, so the test races that release, and repeats the upgrade until it wins.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
     let node = ClientPortFixture::start_default().await;
@@ -148,16 +165,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
                 assert_eq!(node.get(&path).await, noop_response);
             }
 
-            let mut waiting = node.start_request("GET", &path, "").await;
-            let mut pending_response = pin!(read_http_response(&mut waiting));
-            let response = tokio::select! {
-                biased;
-                response = &mut pending_response => response,
-                () = wait_for_pending_poll(&node) => {
-                    drop(ws);
-                    pending_response.await
-                }
-            };
+            let response = poll_while_losing_websocket(&node, &path, ws).await;
             if response != noop_response {
                 return response;
             }
@@ -173,27 +181,27 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
 async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let polling_path = node.open_ready_polling_session().await;
-    let mut polling_ws = open_probed_websocket(&node, &polling_path).await;
+    let active_path = node.open_ready_polling_session().await;
+    let mut active_ws = open_probed_websocket(&node, &active_path).await;
     let silent_path = node.open_ready_polling_session().await;
     let mut silent_ws = open_probed_websocket(&node, &silent_path).await;
 
     let keep_polling = async {
         loop {
-            assert_eq!(node.get(&polling_path).await.0, 200);
+            assert_eq!(node.get(&active_path).await.0, 200);
         }
     };
     let mut keep_polling = pin!(keep_polling);
-    for ws in [&mut polling_ws, &mut silent_ws] {
+    for ws in [&mut active_ws, &mut silent_ws] {
         tokio::select! {
             _ = &mut keep_polling => {}
             text = next_websocket_text(ws) => assert_eq!(text, None, "the upgrade times out"),
         }
     }
 
-    assert_eq!(node.request("POST", &polling_path, "3").await.0, 200);
+    assert_eq!(node.request("POST", &active_path, "3").await.0, 200, "the active session survives");
     let ended = async { while node.request("POST", &silent_path, "3").await != unknown_sid_response() {} };
-    timeout(TEST_WAIT_TIMEOUT, ended).await.expect("in time");
+    timeout(TEST_WAIT_TIMEOUT, ended).await.expect("the silent session ends");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,7 +213,7 @@ async fn accepted_websocket_outlives_its_session_until_the_upgrade_packet() {
     node.transports.all()[0].cut();
     assert_eq!(node.get(&path).await, unknown_sid_response());
     let early = timeout(Duration::from_millis(100), next_websocket_text(&mut ws)).await;
-    assert!(early.is_err(), "a stock client that loses it now neither polls nor sends any more: {early:?}");
+    assert!(early.is_err(), "a stock client would hang if its WebSocket closed after the probe: {early:?}");
     send_packet(&mut ws, "5").await;
     assert_eq!(next_websocket_text(&mut ws).await, None);
 }
@@ -310,9 +318,9 @@ async fn graceful_close_does_not_wait_after_a_refused_post() {
     let path = node.open_polling_session().await;
     let transport = node.transports.all().remove(0);
     let mut closing = std::pin::pin!(transport.close_gracefully());
-    assert!(timeout(Duration::ZERO, closing.as_mut()).await.is_err(), "it waits for a poll");
+    assert!(timeout(Duration::ZERO, closing.as_mut()).await.is_err(), "the close begins, and waits for a poll");
     assert_eq!(node.request("POST", &path, "40").await, unknown_sid_response());
-    assert!(node.transports.is_empty(), "the client never polls again");
+    assert!(node.transports.is_empty(), "a client does not poll after a refused POST, so the close stops waiting");
     closing.await;
 }
 
@@ -353,8 +361,8 @@ async fn two_polls_at_once_end_the_session() {
     let path = node.open_polling_session().await;
     let mut first = node.start_request("GET", &path, "").await;
     wait_for_pending_poll(&node).await;
-    assert_eq!(node.get(&path).await, (400, String::new()));
-    assert_eq!(read_http_response(&mut first).await, (200, "1".to_owned()));
+    assert_eq!(node.get(&path).await, (400, String::new()), "the second poll is refused");
+    assert_eq!(read_http_response(&mut first).await, (200, "1".to_owned()), "the first gets a close packet");
     assert!(node.transports.is_empty());
 }
 

@@ -93,7 +93,7 @@ async fn open_tls_websocket(node: &ClientPortFixture, files: &CertFiles) -> TlsW
     let tls = files
         .connect_tls_client(TcpStream::connect(&node.address).await.unwrap())
         .await
-        .expect("a certificate that fits");
+        .expect("a trusted certificate");
     let url = "wss://localhost/socket.io/?EIO=4&transport=websocket";
     let (mut ws, _) = tokio_tungstenite::client_async(url, tls).await.expect("upgraded");
     ws.send(Message::text("40")).await.unwrap();
@@ -146,7 +146,7 @@ async fn https_get(node: &ClientPortFixture, files: &CertFiles, preamble: &str, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tls_polls_work_with_and_without_a_proxy_header() {
+async fn tls_polls_work_with_and_without_a_proxy_protocol_header() {
     let files = CertFiles::new();
     let handshake = "/socket.io/?EIO=4&transport=polling";
     let direct_node = start_tls_node(files.load_port_tls().unwrap()).await;
@@ -254,8 +254,8 @@ async fn commands_reach_an_admin_port_over_tls() {
     };
     timeout(TEST_WAIT_TIMEOUT, succeeded).await.expect("a response");
 
-    let plain = admin.to_string();
-    let (code, why) = run_moim_command(["status", "--admin", &plain, "--admin-ca", ca.to_str().unwrap()]).await;
+    let without_https = admin.to_string();
+    let (code, why) = run_moim_command(["status", "--admin", &without_https, "--admin-ca", ca.to_str().unwrap()]).await;
     assert!(code == Some(1) && why.contains("needs https://"), "{why}");
 
     let mut by_variable = binary::moim_command(&["status"]);
@@ -278,7 +278,7 @@ async fn commands_reach_an_admin_port_over_tls() {
 #[test]
 fn certificate_chain_is_sorted_leaf_first() {
     let files = CertFiles::new();
-    let authority = |issuer: Option<&Issuer<'static, KeyPair>>, name: &str| {
+    let new_authority = |issuer: Option<&Issuer<'static, KeyPair>>, name: &str| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -289,8 +289,8 @@ fn certificate_chain_is_sorted_leaf_first() {
         };
         (certificate.pem(), Issuer::new(params, key))
     };
-    let (root, root_issuer) = authority(None, "root");
-    let (middle, middle_issuer) = authority(Some(&root_issuer), "middle");
+    let (root, root_issuer) = new_authority(None, "root");
+    let (middle, middle_issuer) = new_authority(Some(&root_issuer), "middle");
     let key = KeyPair::generate().unwrap();
     let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &middle_issuer).unwrap().pem();
     files.write("key.pem", &key.serialize_pem());

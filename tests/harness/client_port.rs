@@ -84,15 +84,15 @@ impl ClientPortFixture {
         let address = listener.local_addr().unwrap().to_string();
         let admit = Arc::new(AtomicBool::new(true));
         let ready = Arc::new(AtomicBool::new(true));
-        let check = |flag: &Arc<AtomicBool>, reason| {
+        let check_that_fails_unless = |flag: &Arc<AtomicBool>, reason| {
             let flag = flag.clone();
             Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(reason) })
                 as moim::client::accept::health_and_admission::HealthCheckFn
         };
         let gate = AdmissionGate {
             is_full: false,
-            admit: check(&admit, "draining"),
-            ready: check(&ready, "behind"),
+            admit: check_that_fails_unless(&admit, "draining"),
+            ready: check_that_fails_unless(&ready, "behind"),
             live: Arc::new(|| Ok(())),
             balancers: BalancerProbes::default(),
         };

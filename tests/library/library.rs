@@ -137,7 +137,7 @@ async fn announce_departure(cluster: Cluster, end: SessionEnd) {
     let message = json!({ "text": { "left": end.user, "why": format!("{:?}", end.reason) }, "mid": end.id });
     while let Err(why) = cluster.namespace(&end.namespace).publish(DEPARTURES_ROOM, &message).await {
         if !why.retry {
-            return eprintln!("nobody reads that {} has left: {why}", end.user);
+            return eprintln!("cannot announce that {} has left: {why}", end.user);
         }
     }
 }

@@ -99,8 +99,8 @@ async fn register_emit_events(socket: SocketRef) {
     socket.on("handshake", async |socket: SocketRef, Extension(Account(account)), ack: AckSender| {
         let token = socket.auth::<Login>().map(|login| login.token).ok();
         let cookie = socket.req_parts().headers.get("cookie").and_then(|cookie| cookie.to_str().ok());
-        let lang =
-            socket.req_parts().uri.query().and_then(|all| all.split('&').find_map(|pair| pair.strip_prefix("lang=")));
+        let query = socket.req_parts().uri.query();
+        let lang = query.and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("lang=")));
         ack.send(&(account, token, cookie, lang, socket.address())).ok();
     });
     socket.on("move", async |Data::<(String, Option<String>)>((from, to)), ack: AckSender| _ = ack.send(&(from, to)));

@@ -14,6 +14,8 @@ use crate::{
     processes::{ChildProcessCluster, socketio_client::SocketIoTestClient},
 };
 
+const DOOMED_NODE: usize = 2;
+
 fn client_sids(clients: &[SocketIoTestClient]) -> BTreeSet<String> {
     clients.iter().map(|client| client.sid.clone()).collect()
 }
@@ -59,7 +61,13 @@ async fn broadcasts_reach_all_nodes() {
             }
         }
     }
-    // The largest event that a client may send reaches all nodes, and so does binary data.
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn largest_text_and_binary_data_reach_all_nodes() {
+    let cluster = ChildProcessCluster::start().await;
+    let clients = cluster.connect_clients(10).await;
     let blob = "x".repeat(999_900);
     assert_eq!(clients[0].emit_and_await_ack("emit_text", json!(blob)).await, json!([true]));
     for other in &clients {
@@ -83,36 +91,32 @@ async fn broadcasts_select_by_room_sender_and_node() {
         all.difference(&left_out).cloned().collect::<BTreeSet<_>>()
     };
     let [a, b, c] = [&clients[0], &clients[1], &clients[2]];
-    a.emit_and_await_ack("enter", json!("few")).await;
-    b.emit_and_await_ack("enter", json!("few")).await;
-    b.emit_and_await_ack("enter", json!("other")).await;
-
-    a.emit_and_await_ack("to_all_but_me", json!(null)).await;
-    assert_eq!(event_recipients(a, &clients, "to_all_but_me").await, without(&[a]));
-    c.emit_and_await_ack("to_room", json!(["few"])).await;
+    a.emit_and_await_ack("enter", json!("room_of_a_and_b")).await;
+    b.emit_and_await_ack("enter", json!("room_of_a_and_b")).await;
+    b.emit_and_await_ack("enter", json!("room_of_b")).await;
     let a_and_b = client_sids(&clients[..2]);
-    assert_eq!(event_recipients(c, &clients, "to_room").await, a_and_b);
-    c.emit_and_await_ack("to_room", json!(["few", "other"])).await;
-    assert_eq!(event_recipients(c, &clients, "to_room").await, a_and_b, "a client in both rooms gets it once");
-    a.emit_and_await_ack("to_room", json!(["few"])).await;
-    let only_b = client_sids(&clients[1..2]);
-    assert_eq!(event_recipients(a, &clients, "to_room").await, only_b, "`to` excludes the sender");
-    c.emit_and_await_ack("to_room", json!([a.sid])).await;
     let only_a = client_sids(&clients[..1]);
-    assert_eq!(event_recipients(c, &clients, "to_room").await, only_a, "a socket's own room");
+    let only_b = client_sids(&clients[1..2]);
+    let recipients = async |sender: &SocketIoTestClient, event: &str, rooms: Value| {
+        sender.emit_and_await_ack(event, rooms).await;
+        event_recipients(sender, &clients, event).await
+    };
 
-    a.emit_and_await_ack("within_room", json!(["few"])).await;
-    assert_eq!(event_recipients(a, &clients, "within_room").await, a_and_b, "`within` includes the sender");
-    c.emit_and_await_ack("except_rooms", json!(["other"])).await;
-    assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[b]));
-    c.emit_and_await_ack("except_rooms", json!([a.sid, b.sid])).await;
-    assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[a, b]));
+    assert_eq!(recipients(a, "to_all_but_me", json!(null)).await, without(&[a]));
+    assert_eq!(recipients(c, "to_room", json!(["room_of_a_and_b"])).await, a_and_b);
+    let both_rooms = json!(["room_of_a_and_b", "room_of_b"]);
+    assert_eq!(recipients(c, "to_room", both_rooms).await, a_and_b, "a client in both rooms gets it once");
+    assert_eq!(recipients(a, "to_room", json!(["room_of_a_and_b"])).await, only_b, "`to` excludes the sender");
+    assert_eq!(recipients(c, "to_room", json!([a.sid])).await, only_a, "a socket's own room");
+
+    assert_eq!(recipients(a, "within_room", json!(["room_of_a_and_b"])).await, a_and_b, "`within` includes the sender");
+    assert_eq!(recipients(c, "except_rooms", json!(["room_of_b"])).await, without(&[b]));
+    assert_eq!(recipients(c, "except_rooms", json!([a.sid, b.sid])).await, without(&[a, b]));
 
     for client in &clients[..3] {
-        client.emit_and_await_ack("local", json!(null)).await;
         let same_node =
             clients.iter().filter(|other| other.node == client.node).map(|other| other.sid.clone()).collect();
-        assert_eq!(event_recipients(client, &clients, "local").await, same_node);
+        assert_eq!(recipients(client, "local", json!(null)).await, same_node);
     }
     cluster.stop().await;
 }
@@ -128,7 +132,7 @@ async fn acks_come_back_from_all_nodes() {
     }
     // Acks carry the public sids, which clients know.
     let all: BTreeSet<String> = client_sids(&clients);
-    assert_eq!(query(&clients[0], "who_acks", json!(null)).await, all);
+    assert_eq!(query(&clients[0], "who_acks", json!(null)).await, all, "acks carry the sids that clients know");
 
     // A missing ack becomes an error after the timeout, without affecting the others.
     clients[4].set_auto_ack(false);
@@ -136,7 +140,8 @@ async fn acks_come_back_from_all_nodes() {
     let acks = clients[0].emit_and_await_ack("acks_within", json!(400)).await;
     assert!(began.elapsed() >= Duration::from_millis(400));
     assert_eq!(acks[0][&clients[4].sid], json!("ack timeout error"), "{acks}");
-    assert_eq!(acks[0].as_object().unwrap().values().filter(|ack| **ack == json!("ok")).count(), 9);
+    let ok_count = acks[0].as_object().unwrap().values().filter(|ack| **ack == json!("ok")).count();
+    assert_eq!(ok_count, 9, "the missing ack does not affect the others");
     cluster.stop().await;
 }
 
@@ -287,8 +292,6 @@ async fn hung_node_does_not_block_the_others() {
     assert_surviving_nodes_work(&survivors).await;
     cluster.stop().await;
 }
-
-const DOOMED_NODE: usize = 2;
 
 fn split_by_doomed_node(clients: Vec<SocketIoTestClient>) -> (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) {
     clients.into_iter().partition(|client| client.node != DOOMED_NODE)

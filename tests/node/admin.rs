@@ -10,7 +10,7 @@ use tokio::{
 use crate::single_node_fixture::{SingleNodeFixture, wait_for_packet};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn admin_port_rejects_foreign_requests_on_known_and_unknown_routes() {
+async fn admin_port_rejects_foreign_hosts_and_origins_on_known_and_unknown_routes() {
     let node = SingleNodeFixture::start().await;
     let routes = [
         ("GET", "/livez"),
@@ -32,7 +32,7 @@ async fn admin_port_rejects_foreign_requests_on_known_and_unknown_routes() {
             assert_eq!((status, &body["error"]["code"]), (403, &json!("forbidden")), "{method} {path} {headers}");
         }
     }
-    assert_eq!(node.try_admin_get("/readyz").await, Some((200, "ready".to_owned())), "nothing was drained by that");
+    assert_eq!(node.try_admin_get("/readyz").await, Some((200, "ready".to_owned())), "no drain has begun");
     node.stop().await;
 }
 
@@ -74,7 +74,13 @@ async fn all_error_responses_have_the_same_json_shape() {
         assert_eq!((actual_status, &body["error"]["code"]), (status, &json!(code)), "{method} {path}: {body}");
         assert!(body["error"]["message"].as_str().is_some_and(|text| !text.is_empty()), "{method} {path}: {body}");
     }
+    assert_eq!(node.try_admin_get("/readyz").await, Some((200, "ready".to_owned())), "no drain has begun");
+    node.stop().await;
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_for_a_wrong_method_or_path_give_a_hint() {
+    let node = SingleNodeFixture::start().await;
     for (method, path, hint) in [
         ("POST", "/v1/rooms/a%2Fb", "accepts GET or DELETE"),
         ("GET", "/v1/drain", "accepts POST"),
@@ -83,11 +89,30 @@ async fn all_error_responses_have_the_same_json_shape() {
         let (_, body) = node.admin_request_json(method, path).await;
         assert!(body["error"]["message"].as_str().is_some_and(|text| text.contains(hint)), "{method} {path}: {body}");
     }
+    assert_eq!(node.try_admin_get("/readyz").await, Some((200, "ready".to_owned())), "no drain has begun");
+    node.stop().await;
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_probe_query_and_empty_namespace_are_not_errors() {
+    let node = SingleNodeFixture::start().await;
     assert_eq!(node.try_admin_get("/readyz?unknown=1").await.expect("a response").0, 200, "a probe accepts any query");
     assert_eq!(node.try_admin_get("/v1/rooms?ns=/group-chat").await.expect("a response").0, 200, "nobody is there yet");
-    assert_eq!(node.try_admin_get("/readyz").await, Some((200, "ready".to_owned())), "nothing was drained by that");
     node.stop().await;
+}
+
+/// Follows all pages of `path`, which ends in `?` or `&`. Returns the field `key` of each row in the array `list`.
+async fn read_all_pages(node: &SingleNodeFixture, path: &str, list: &str, key: &str) -> Vec<String> {
+    let mut seen = Vec::new();
+    let mut after = String::new();
+    loop {
+        let page = node.admin_get_json(&format!("{path}limit=2{after}&consistency=linearizable")).await;
+        let rows = page[list].as_array().expect("rows").clone();
+        assert!(rows.len() <= 2);
+        seen.extend(rows.into_iter().map(|row| row[key].as_str().expect("a name").to_owned()));
+        let Some(next) = page["next"].as_str() else { return seen };
+        after = format!("&after={next}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,29 +124,18 @@ async fn admin_lists_are_paged_without_gaps_and_are_consistent() {
     let _ann_again = node.connect_client("ann", &[]).await;
     let _bo = node.connect_client("bo", &["room-0"]).await;
 
-    let pages = async |path: &str, list: &str, key: &str| {
-        let mut seen = Vec::new();
-        let mut after = String::new();
-        loop {
-            let page = node.admin_get_json(&format!("{path}limit=2{after}&consistency=linearizable")).await;
-            let rows = page[list].as_array().expect("rows").clone();
-            assert!(rows.len() <= 2);
-            seen.extend(rows.into_iter().map(|row| row[key].as_str().expect("a name").to_owned()));
-            let Some(next) = page["next"].as_str() else { return seen };
-            after = format!("&after={next}");
-        }
-    };
-    assert_eq!(pages("/v1/rooms?prefix=room-&", "rooms", "room").await, names);
-    assert_eq!(pages("/v1/users?", "users", "user").await, ["ann", "bo"]);
-    let sids = pages("/v1/sids?", "sids", "sid").await;
+    assert_eq!(read_all_pages(&node, "/v1/rooms?prefix=room-&", "rooms", "room").await, names);
+    assert_eq!(read_all_pages(&node, "/v1/users?", "users", "user").await, ["ann", "bo"]);
+    let sids = read_all_pages(&node, "/v1/sids?", "sids", "sid").await;
     assert!(sids.is_sorted() && sids.len() == 3, "{sids:?}");
-    assert_eq!(pages("/v1/sids?user=ann&", "sids", "sid").await.len(), 2);
-    assert_eq!(pages("/v1/sids?node=node1&", "sids", "sid").await, sids);
-    assert!(pages("/v1/sids?node=node2&", "sids", "sid").await.is_empty());
-    assert_eq!(pages("/v1/rooms/room-0?", "users", "user").await, ["ann", "bo"]);
+    assert_eq!(read_all_pages(&node, "/v1/sids?user=ann&", "sids", "sid").await.len(), 2);
+    assert_eq!(read_all_pages(&node, "/v1/sids?node=node1&", "sids", "sid").await, sids);
+    assert!(read_all_pages(&node, "/v1/sids?node=node2&", "sids", "sid").await.is_empty());
+    assert_eq!(read_all_pages(&node, "/v1/rooms/room-0?", "users", "user").await, ["ann", "bo"]);
 
     let room = node.admin_get_json("/v1/rooms/room-0").await;
-    assert_eq!((&room["members"], &room["sids"].as_array().map(Vec::len)), (&json!(2), &Some(3)));
+    assert_eq!(room["members"], json!(2));
+    assert_eq!(room["sids"].as_array().map(Vec::len), Some(3), "both of ann's sessions, and bo's");
     let session = node.admin_get_json(&format!("/v1/sids/{}", sids[0])).await;
     assert_eq!((&session["attached"], &session["transport"]), (&json!(true), &json!("websocket")), "{session}");
     let user = node.admin_get_json("/v1/users/ann").await;
@@ -129,9 +143,10 @@ async fn admin_lists_are_paged_without_gaps_and_are_consistent() {
     let counts = node.admin_get_json("/v1/namespaces").await["namespaces"][0].clone();
     assert_eq!(counts, json!({ "ns": "/", "rooms": 6, "users": 2, "sids": 3, "sockets": 3 }));
     let history = node.admin_get_json("/v1/rooms/room-0/messages?limit=1").await;
-    assert_eq!((&history["messages"][0]["user"], &history["more"]), (&json!("bo"), &json!(true)), "{history}");
+    assert_eq!(history["messages"][0]["user"], json!("bo"), "the newest message announces bo's join: {history}");
+    assert_eq!(history["more"], json!(true), "{history}");
     let gaps = node.admin_get_json("/v1/gaps").await;
-    assert_eq!((&gaps["resumed"], &gaps["fresh"]), (&json!(0), &json!(3)), "{gaps}");
+    assert_eq!((&gaps["resumed"], &gaps["fresh"]), (&json!(0), &json!(3)), "all three sessions are new: {gaps}");
     node.stop().await;
 }
 
@@ -167,14 +182,13 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     wait_for_packet(&mut ann, r#"42["note",{"n":1.0},"text",null]"#).await;
     wait_for_packet(&mut bo, r#"42["note",{"n":1.0},"text",null]"#).await;
     let next = bo.next().await.expect("open").expect("a packet").into_text().expect("text");
-    assert_eq!(next.as_str(), r#"42["bell",null]"#, "each socket once");
+    assert_eq!(next.as_str(), r#"42["bell",null]"#, "`note` came once, although several selectors match bo");
     wait_for_packet(&mut bo, r#"42["dot",1]"#).await;
 
-    // A client without recovery receives only the emitted arguments.
-    let mut plain = node.connect_with_auth(json!({ "user": "plain", "csr": false }), &[]).await;
+    let mut without_recovery = node.connect_with_auth(json!({ "user": "plain", "csr": false }), &[]).await;
     assert_eq!(recipient_count(json!({ "all": true, "event": "say", "args": ["text"] })).await, json!(3));
     wait_for_packet(&mut ann, r#"42["say","text",null]"#).await;
-    wait_for_packet(&mut plain, r#"42["say","text"]"#).await;
+    wait_for_packet(&mut without_recovery, r#"42["say","text"]"#).await;
     node.stop().await;
 }
 
@@ -213,7 +227,8 @@ async fn rooms_and_users_may_be_given_as_numbers() {
     assert_eq!((status, &joined["room"]), (200, &json!("42")));
     assert_eq!(emit_and_count_recipients(&node, json!({ "rooms": [42], "users": [7], "event": "x" })).await, json!(1));
     assert_eq!(node.admin_post("/v1/rooms/42/messages", r#"{ "text": "x", "user": 7 }"#).await.0, 200);
-    assert_eq!(node.admin_get_json("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
+    let history = node.admin_get_json("/v1/rooms/42/messages").await;
+    assert_eq!(history["messages"][1]["user"], json!("7"), "the message after the one for bo's join");
     node.stop().await;
 }
 
@@ -263,9 +278,9 @@ async fn stalled_request_does_not_block_shutdown() {
     let mut bodiless = TcpStream::connect(node.admin).await.expect("a connection");
     let head = "POST /v1/emit HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
     bodiless.write_all(head.as_bytes()).await.expect("sent");
-    let mut status = [0; 12];
+    let mut status = [0; "HTTP/1.1 100".len()];
     bodiless.read_exact(&mut status).await.expect("a response");
-    assert_eq!(&status, b"HTTP/1.1 100");
+    assert_eq!(&status, b"HTTP/1.1 100", "the node now waits for the body");
     node.stop().await;
 }
 

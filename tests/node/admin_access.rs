@@ -20,6 +20,7 @@ use crate::{
 };
 
 const HTTP_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+const UNKNOWN_PATH: &str = "/v1/nothing";
 
 /// Runs `moim token admin`, and returns the token and its line for the tokens file.
 fn create_admin_token(role: &str, name: &str) -> (String, String) {
@@ -96,43 +97,21 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     let token_of = |role: Role| tokens.iter().find(|entry| entry.role == role).expect("every role has a token");
     let hash_of_valid_token = token_of(Role::Read).line.rsplit(' ').next().expect("a hash");
     let invalid_tokens = [None, Some("0".repeat(64)), Some(hash_of_valid_token.to_owned()), Some(String::new())];
-    let mut paths: Vec<&str> = ROUTES.iter().map(|route| route.path).chain(["/v1/nothing"]).collect();
+    let mut paths: Vec<&str> = ROUTES.iter().map(|route| route.path).chain([UNKNOWN_PATH]).collect();
     paths.dedup();
     for path in paths {
-        let url_path = sample_url_path(path);
-        let is_probe = ["/", "/livez", "/readyz"].contains(&path);
         for method in HTTP_METHODS {
-            let is_open = is_probe && method == "GET";
-            for token in &invalid_tokens {
-                let status = remote_admin_request_status(&node, method, &url_path, token.as_deref()).await;
-                assert_eq!(status, if is_open { 200 } else { 401 }, "{method} {path} with the token {token:?}");
-            }
-            for RoleToken { role, token, .. } in &tokens {
-                let status = remote_admin_request_status(&node, method, &url_path, Some(token)).await;
-                let refused = !is_open && !role_may_use_route(*role, method, path);
-                assert_eq!(status == 403, refused, "{method} {path} for {role}: {status}");
-                assert_ne!(status, 401, "{method} {path} for {role}");
-                if *role == Role::Operate && path != "/v1/nothing" {
-                    assert_eq!(status == 405, !route_exists(method, path), "{method} {path}: {status}");
-                }
-            }
+            assert_invalid_tokens_get_no_access(&node, method, path, &invalid_tokens).await;
+            assert_access_follows_roles(&node, method, path, &tokens).await;
         }
     }
 
     let metrics_token = &token_of(Role::Metrics).token;
     let monitor_token = &token_of(Role::Monitor).token;
-    let (_, scraped) = node
-        .admin_request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics_token}\r\n"))
-        .await
-        .expect("a response");
-    for cause in ["no_token", "unknown_token", "role"] {
-        let name = format!("moim_admin_refused_total{{cause=\"{cause}\"}} ");
-        let count = scraped.lines().find_map(|line| line.strip_prefix(&name)).expect("it exists");
-        assert_ne!(count, "0", "the refusals above are counted as {cause}");
-    }
+    assert_each_cause_of_refusal_was_counted(&node, metrics_token).await;
 
     let verbose = async |token| remote_admin_request_status(&node, "GET", "/readyz?verbose", token).await;
-    assert_eq!(verbose(None).await, 401);
+    assert_eq!(verbose(None).await, 401, "a verbose probe is not public");
     assert_eq!(verbose(Some(metrics_token)).await, 403);
     assert_eq!(verbose(Some(monitor_token)).await, 200);
 
@@ -140,6 +119,46 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     let error: Value = serde_json::from_str(&error).expect("JSON");
     assert_eq!(error["error"]["code"], json!("unauthorized"));
     node.stop().await;
+}
+
+fn is_public(method: &str, path: &str) -> bool {
+    method == "GET" && ["/", "/livez", "/readyz"].contains(&path)
+}
+
+async fn assert_invalid_tokens_get_no_access(
+    node: &SingleNodeFixture,
+    method: &str,
+    path: &str,
+    tokens: &[Option<String>],
+) {
+    let expected = if is_public(method, path) { 200 } else { 401 };
+    for token in tokens {
+        let status = remote_admin_request_status(node, method, &sample_url_path(path), token.as_deref()).await;
+        assert_eq!(status, expected, "{method} {path} with the token {token:?}");
+    }
+}
+
+async fn assert_access_follows_roles(node: &SingleNodeFixture, method: &str, path: &str, tokens: &[RoleToken]) {
+    for RoleToken { role, token, .. } in tokens {
+        let status = remote_admin_request_status(node, method, &sample_url_path(path), Some(token)).await;
+        let is_forbidden = !is_public(method, path) && !role_may_use_route(*role, method, path);
+        assert_eq!(status == 403, is_forbidden, "{method} {path} for {role}: {status}");
+        assert_ne!(status, 401, "{method} {path} for {role}");
+        if *role == Role::Operate && path != UNKNOWN_PATH {
+            let is_unsupported_method = !route_exists(method, path);
+            assert_eq!(status == 405, is_unsupported_method, "{method} {path}: {status}");
+        }
+    }
+}
+
+async fn assert_each_cause_of_refusal_was_counted(node: &SingleNodeFixture, metrics_token: &str) {
+    let headers = format!("Host: a\r\nAuthorization: Bearer {metrics_token}\r\n");
+    let (_, scraped) = node.admin_request("GET", "/metrics", &headers).await.expect("a response");
+    for cause in ["no_token", "unknown_token", "role"] {
+        let name = format!("moim_admin_refused_total{{cause=\"{cause}\"}} ");
+        let count = scraped.lines().find_map(|line| line.strip_prefix(&name)).expect("it exists");
+        assert_ne!(count, "0", "{cause}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -209,7 +228,8 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
 
     for (name, value) in [("MOIM_ADMIN_TOKEN_FILE", &token_file), ("MOIM_TOKEN", &token)] {
         let variables = [("MOIM_NODES", &*admin), ("MOIM_ADMIN", &*down_address), (name, value)];
-        assert_eq!(run(&["node", "list"], &variables).await, (Some(0), String::new()), "{name}");
+        let result = run(&["node", "list"], &variables).await;
+        assert_eq!(result, (Some(0), String::new()), "{name} is read, and MOIM_NODES overrides MOIM_ADMIN");
     }
     assert_eq!(run(&["status"], &[("MOIM_ADMIN", &admin), ("MOIM_TOKEN", &token)]).await.0, Some(0));
     assert_eq!(run(&["undrain", "node1", "--admin", &admin, "--token-file", &token_file], &[]).await.0, Some(0));

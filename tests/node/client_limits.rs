@@ -87,7 +87,7 @@ async fn flood_events(ws: &mut WebSocket, count: usize) -> Vec<Value> {
 }
 
 async fn wait_for_packet_containing(ws: &mut WebSocket, word: &str) {
-    while !next_websocket_text(ws).await.expect("admitted after waiting").contains(word) {}
+    while !next_websocket_text(ws).await.expect("it stays connected").contains(word) {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,12 +113,12 @@ async fn event_flood_is_throttled_and_then_rate_limited() {
     );
     assert!(node.limit_hit_count("events").await > 0);
 
-    let calm = async {
+    let send_slowly_until_accepted = async {
         while flood_events(&mut loud, 1).await[0]["ok"] != true {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(TEST_WAIT_TIMEOUT, calm).await.expect("it is served again once it has slowed down");
+    timeout(TEST_WAIT_TIMEOUT, send_slowly_until_accepted).await.expect("it is served again once it has slowed down");
 
     let endless_flood = async {
         loop {
@@ -148,13 +148,14 @@ async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
 
     let began = Instant::now();
     let text = "x".repeat(50 << 10);
-    for ack_id in 100..=111 {
+    let last_ack_id = 111;
+    for ack_id in 100..=last_ack_id {
         let packet = format!(r#"42{ack_id}["message",{{"room":"a","text":"{text}"}}]"#);
         ws.feed(Message::text(packet)).await.unwrap();
     }
     ws.flush().await.unwrap();
-    let last_ack = r#"43111[{"ok":true"#;
-    while !next_websocket_text(&mut ws).await.expect("nothing is refused").starts_with(last_ack) {}
+    let last_ack = format!(r#"43{last_ack_id}[{{"ok":true"#);
+    while !next_websocket_text(&mut ws).await.expect("nothing is refused").starts_with(&last_ack) {}
     assert!(
         began.elapsed() > Duration::from_millis(1900),
         "of 600 KiB, 200 are read at once and the other 400 take two seconds: {:?}",
@@ -176,7 +177,7 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
         send_packet(&mut ws, &format!("420[\"join\",\"{room}\"]")).await;
         wait_for_packet_containing(&mut ws, "430").await;
     }
-    let mut send_message = async |room: &str| {
+    let mut try_send_message = async |room: &str| {
         send_packet(&mut ws, &format!("421[\"message\",{{\"room\":\"{room}\",\"text\":\"{text}\"}}]")).await;
         loop {
             let packet = next_websocket_text(&mut ws).await.expect("connected");
@@ -191,7 +192,7 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
     for room in ["a", "b", "c", "d"] {
         let mut count = 0;
         for _ in 0..30 {
-            if send_message(room).await {
+            if try_send_message(room).await {
                 count += 1;
             }
         }
@@ -199,7 +200,7 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
     }
     assert_eq!(accepted[..2], [30, 30], "these rooms fill up, and then evict older messages");
     assert!(accepted[3] < 20, "{accepted:?}");
-    assert!(send_message("a").await, "a full room still accepts messages");
+    assert!(try_send_message("a").await, "a full room still accepts messages, because each replaces an old one");
     assert!(node.limit_hit_count("history-per-user").await > 0);
 }
 
@@ -238,11 +239,11 @@ async fn connect_rate_limit_admits_returning_clients_first() {
     }
     let mut returning = node.open_websocket().await;
     send_packet(&mut returning, &format!("40{{\"pid\":{}}}", reply["pid"])).await;
-    let last = new_clients.last_mut().expect("somebody waits");
+    let last_new_client = new_clients.last_mut().expect("somebody waits");
     tokio::select! {
         biased;
         () = wait_for_packet_containing(&mut returning, "\"recovered\":true") => {}
-        () = wait_for_packet_containing(last, "ready") => panic!("a new client came before the one that returns"),
+        () = wait_for_packet_containing(last_new_client, "ready") => panic!("all new clients were admitted first"),
     }
     for ws in &mut new_clients {
         wait_for_packet_containing(ws, "ready").await;
@@ -265,8 +266,9 @@ async fn full_node_is_not_ready_but_live() {
     assert_eq!(get(node.client_address, "/livez").await, (200, "live".to_owned()));
 
     let cluster: Value = serde_json::from_str(&get(node.admin, "/v1/cluster").await.1).expect("JSON");
-    let [warnings, ready] = ["warnings", "ready"].map(|field| &cluster["nodes"][0][field]);
-    assert!(ready == true && warnings[0].as_str().is_some_and(|why| why.contains("limits.connections")), "{cluster}");
+    let status = &cluster["nodes"][0];
+    assert_eq!(status["ready"], true, "the cluster's status reports fullness only as a warning: {cluster}");
+    assert!(status["warnings"][0].as_str().is_some_and(|why| why.contains("limits.connections")), "{cluster}");
     assert!(node.limit_hit_count("connections").await >= 1);
     drop(clients);
     http::wait_for_node_ready(node.client_address).await;
@@ -328,7 +330,8 @@ async fn sessions_are_limited_per_forwarded_address() {
     let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("0{"));
     let message = next_non_ping_message(&mut ws).await;
-    assert!(matches!(message, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1012));
+    let service_restart_code = 1012;
+    assert!(matches!(message, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == service_restart_code));
 
     // A slot becomes free when its session ends.
     node.transports.all().iter().for_each(|transport| transport.cut());
@@ -337,7 +340,7 @@ async fn sessions_are_limited_per_forwarded_address() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TEST_WAIT_TIMEOUT, again).await.expect("free again");
+    timeout(TEST_WAIT_TIMEOUT, again).await.expect("a slot becomes free when its session ends");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -357,7 +360,7 @@ async fn connections_are_limited_per_proxy_protocol_address() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TEST_WAIT_TIMEOUT, again).await.expect("free again");
+    timeout(TEST_WAIT_TIMEOUT, again).await.expect("a slot becomes free when its connection closes");
 }
 
 #[tokio::test(flavor = "multi_thread")]

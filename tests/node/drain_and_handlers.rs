@@ -122,12 +122,14 @@ async fn single_node_disconnects_all_clients_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_does_not_wait_for_a_client_that_has_left() {
-    let mut peer = None;
+    let mut peer_address = None;
     let mut node =
-        NodeWithAppHandlers::with_config(Handlers::default(), |config| peer = Some(config.peer.to_string())).await;
+        NodeWithAppHandlers::with_config(Handlers::default(), |config| peer_address = Some(config.peer.to_string()))
+            .await;
+    // Without a second node, the drain would close all clients at once.
     let _other = NodeWithAppHandlers::with_config(Handlers::default(), |config| {
         config.name = "node2".to_owned();
-        config.join = peer.into_iter().collect();
+        config.join = peer_address.into_iter().collect();
         config.expect = None;
     })
     .await;
@@ -210,7 +212,8 @@ async fn client_recovers_messages_that_each_fill_its_queue() {
     const LARGE_MESSAGE_BYTES: usize = 1000 << 10;
     const MESSAGE_COUNT: usize = 12;
     let node = NodeWithAppHandlers::with_config(Handlers::default(), |config| {
-        config.limits.text = LARGE_MESSAGE_BYTES + 2;
+        let json_quotes = 2;
+        config.limits.text = LARGE_MESSAGE_BYTES + json_quotes;
         config.limits.queue_bytes = 1 << 20;
         config.history.bytes = 32 << 20;
         config.replay.bytes = 32 << 20;
@@ -218,8 +221,8 @@ async fn client_recovers_messages_that_each_fill_its_queue() {
     .await;
     let mut away = node.open_websocket().await;
     send_packet(&mut away, r#"40{"user":"away"}"#).await;
-    let reply: Value =
-        serde_json::from_str(&next_websocket_text(&mut away).await.expect("a CONNECT reply")[2..]).expect("JSON");
+    let connect_packet = next_websocket_text(&mut away).await.expect("a CONNECT reply");
+    let reply: Value = serde_json::from_str(&connect_packet["40".len()..]).expect("JSON");
     send_packet(&mut away, r#"421["join","r"]"#).await;
     wait_for_packet(&mut away, "431").await;
     drop(away);
