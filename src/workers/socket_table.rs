@@ -27,14 +27,15 @@ pub struct Socket {
     /// The worker's encodings of the handshake and of `socket.data`, for `fetchSockets`.
     pub handshake: String,
     pub data: String,
-    /// Acks that the client owes, by the id that was sent to it.
+    /// Where to forward each ack that the client owes, by the ack id that was sent to the client.
     pub acks: BTreeMap<i64, AckRoute>,
-    /// The seat's count of skipped broadcasts at an upgrade in place.
+    /// Carries the seat's count (see `seat::skipped_broadcasts`) across an upgrade in place.
     pub skipped: usize,
     rooms: JoinedRooms,
     /// `None` after an upgrade in place, until the connection is resumed.
     #[serde(skip)]
     pub seat: Option<Arc<Seat>>,
+    /// Set while the CONNECT waits for the worker's middleware.
     #[serde(skip)]
     pub decision: Option<oneshot::Sender<ConnectDecision>>,
 }
@@ -93,7 +94,7 @@ impl Socket {
 pub struct SocketTable {
     sockets: HashMap<SocketId, Socket>,
     namespaces: SocketRoomIndex<SocketId>,
-    /// Sockets that have left the room named after their sid, and so cannot be found through it.
+    /// Sockets that have left their own room, which is named after their sid, and so cannot be found through it.
     #[serde(default)]
     outside_own_room: BTreeSet<SocketId>,
 }
@@ -121,14 +122,14 @@ impl SocketTable {
         self.sockets.iter().map(|(id, socket)| (*id, socket)).filter(|(_, socket)| socket.is_accepted)
     }
 
-    /// The sockets that meet a condition, oldest first.
+    /// The matching sockets, oldest first.
     pub fn ids_where(&self, condition: impl Fn(&Socket) -> bool) -> Vec<SocketId> {
         let mut ids: Vec<_> = self.sockets.iter().filter(|(_, socket)| condition(socket)).map(|(id, _)| *id).collect();
         ids.sort_unstable();
         ids
     }
 
-    /// Subscribes a socket to broadcasts, and puts it in the room named after its sid.
+    /// Subscribes a socket to broadcasts, and puts it in its own room.
     pub fn subscribe(&mut self, id: SocketId) {
         let Some(socket) = self.sockets.get(&id) else { return };
         if self.namespaces.subscribe(&socket.ns, id) {
@@ -144,7 +145,7 @@ impl SocketTable {
         }
     }
 
-    /// Joins or leaves rooms. Does nothing for a socket that is not subscribed.
+    /// Does nothing for a socket that is not subscribed.
     pub fn change_rooms(&mut self, id: SocketId, rooms: &[String], join: bool) {
         let Some(socket) = self.sockets.get_mut(&id) else { return };
         let was_in_own_room = socket.is_in_own_room();

@@ -1,4 +1,4 @@
-//! Records the most recent worker stops, and what happened to this node's clients in each.
+//! Records the most recent worker stops, and how many of this node's clients moved or reconnected in each.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,13 +15,13 @@ const OTHER_REASONS: &str = "of other reasons, listed in the workers' logs";
 
 #[derive(Clone, Copy)]
 pub enum MoveOutcome<'a> {
-    /// The next worker has the client. With `gap`, no worker had it for a while.
+    /// With `gap`, the client was without a worker for a while.
     Moved { gap: bool },
     /// Holds the reason, worded to follow "because".
     Reconnected(&'a str),
 }
 
-/// The most recent stops, oldest first.
+/// Oldest first.
 #[derive(Default, Serialize, Deserialize)]
 pub struct StopLog(VecDeque<Entry>);
 
@@ -81,7 +81,7 @@ impl StopLog {
     }
 }
 
-/// Counts a reason. It comes from a worker, so control characters are removed and its length is limited.
+/// A reason may come from a worker, so control characters are removed and its length is limited.
 fn count_reason(counts: &mut BTreeMap<String, u64>, why: &str) {
     let why: String = why.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
     let has_capacity = counts.len() < REASONS_MAX || counts.contains_key(&why);

@@ -84,13 +84,13 @@ impl Api {
         self.lines.iter().map(|line| self.with_canonical_paths(line)).collect()
     }
 
-    /// Replaces type paths with their canonical ones, except in declarations, because every alias must be kept.
+    /// Replaces each type's path with its canonical one. In a path such as `moim::Server::run`, the type is a prefix.
     pub fn with_canonical_paths(&self, line: &str) -> String {
         let mut result = String::new();
         for path_and_delimiter in line.split_inclusive(is_path_delimiter) {
             let path = path_and_delimiter.trim_end_matches(is_path_delimiter).trim_end_matches(':');
             let is_declared_here = TYPE_DECLARATIONS.iter().any(|keywords| result.ends_with(keywords));
-            // The path that a line declares stays, but a type that encloses it is still replaced.
+            // A declared name stays, so that removing an alias shows. A type that encloses the name is still replaced.
             let replaceable = if is_declared_here { parent_path(path) } else { Some(path) };
             match replaceable.and_then(|path| self.longest_type_prefix(path)) {
                 Some(type_path) => {
@@ -127,6 +127,7 @@ fn is_compatibility_promise(item: &Item, parent: Option<&Item>) -> bool {
     match (&item.inner, parent) {
         (ItemEnum::Impl(block), _) => match &block.trait_ {
             Some(name) => !block.is_negative && !UNSTABLE_TRAITS.contains(&name.path.as_str()),
+            // An inherent `impl` adds nothing to its methods' lines, unless it has generic parameters.
             None => !block.generics.params.is_empty(),
         },
         // The methods of a trait's `impl` follow from that `impl`.
@@ -144,7 +145,7 @@ fn exhaustive_members<'a>(krate: &'a Crate, item: &Item, path: &str) -> Option<V
         | ItemEnum::Variant(Variant { kind: VariantKind::Struct { fields, .. }, .. }) => fields.as_slice(),
         ItemEnum::Struct(Struct { kind: StructKind::Unit, .. })
         | ItemEnum::Variant(Variant { kind: VariantKind::Plain, .. }) => &[],
-        // Each format level may add variants to the store's enums.
+        // The store's enums are exempt, because each format level may add variants.
         ItemEnum::Enum(inner) if !path.starts_with("moim_raft::") => &inner.variants,
         ItemEnum::Trait(inner) => &inner.items,
         _ => return None,

@@ -15,8 +15,8 @@ use crate::harness::client_port::*;
 
 type WebSocket = WebSocketStream<TcpStream>;
 
-/// Starts a node with three namespaces: `/` accepts immediately, `/slow` waits for a permit from the returned
-/// semaphore, and `/never` refuses the auth `{"n":1}` but accepts any other. Each emits `ready` to an accepted client.
+/// Starts a node whose namespace `/` accepts immediately, `/slow` waits for a permit from the returned semaphore, and
+/// `/picky` refuses only the auth `{"n":1}`. Each emits `ready` to an accepted client.
 async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
@@ -154,8 +154,6 @@ async fn harmless_repeats_of_a_connect_keep_the_polling_session() {
 async fn conflicting_connects_in_one_post_close_the_polling_session() {
     let (node, _slow_permits) = start_three_namespace_node().await;
     let unknown = unknown_sid_response();
-
-    // The conflicting CONNECTs are in one POST.
     for body in ["40\x1e40/,", "42[1]\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":2}"] {
         let path = node.open_polling_session().await;
         assert_eq!(node.request("POST", &path, body).await, unknown, "{body}");

@@ -1,6 +1,6 @@
 //! Tests the life cycle of connections to the client port: handshakes, limits, drains, delivery and closing.
 //!
-//! In raw packets, `40` is CONNECT, `41` DISCONNECT, `42` EVENT and `43` ACK.
+//! In raw packets, `40` is CONNECT, `41` DISCONNECT, `42` EVENT and `43` ACK. A *sink* is a socket's ordered writer.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -119,7 +119,6 @@ async fn drain_rejects_new_handshakes_and_keeps_sessions() {
     assert!(matches!(rejected, Err(WebSocketError::Http(response)) if response.status() == 503));
     assert_eq!(node.transports.len(), 1);
 
-    // An existing session is still served.
     connect_until_ready(&mut ws, "/group-chat,").await;
     node.admit.store(true, SeqCst);
     node.open_websocket().await;
@@ -267,6 +266,7 @@ async fn graceful_close_sends_queued_packets_and_only_to_a_browser_code_1012() {
             Some(Ok(Message::Close(Some(frame)))) if is_browser => {
                 assert_eq!(u16::from(frame.code), SERVICE_RESTART_CODE)
             }
+            // The connection ended without a close frame.
             Some(Err(WebSocketError::Protocol(_))) if !is_browser => {}
             other => panic!("{other:?}"),
         }
@@ -288,7 +288,7 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
         socket.on("ask", async move |ack: AckHandle| {
             sink.send_event(&message()).unwrap();
             sink.send_ack(ack, &RawValue::from_string(r#"{"ok":true}"#.to_owned()).unwrap()).unwrap();
-            // This would hang if more bytes were counted than written.
+            // This would hang if more bytes were counted as queued than as written.
             sink.transport().wait_until_drained(0).await;
             sink.send_volatile(&EncodedEvent::from_json("typing", "{}".to_owned()).unwrap());
         });

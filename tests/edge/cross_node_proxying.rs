@@ -1,6 +1,5 @@
 //! Tests how a node proxies requests for another node's polling session, and what happens when either node goes away.
-//! Both client ports run in this process: `a` (node 1) proxies, over TCP connections called tunnels, and `b` (node 2)
-//! holds the session.
+//! Both client ports run in this process: `a` proxies, over TCP connections called tunnels, and `b` holds the session.
 //!
 //! In raw packets, `3` is pong, `5` upgrade, `6` noop, `40` CONNECT, `41` DISCONNECT and `42` EVENT.
 

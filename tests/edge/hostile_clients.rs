@@ -1,5 +1,7 @@
-//! Sends requests and packets that no honest client would, as raw bytes where a library refuses to. After each group,
-//! the server must still run, its memory must not have grown, and a bystander must have noticed nothing.
+//! Sends groups of requests and packets that no honest client would. After each group, the server must still run, its
+//! memory must not have grown, and a *bystander*, an ordinary client, must have noticed nothing.
+//!
+//! In raw packets, `42` is EVENT, `43` ACK and `45N-` an event with N attachments. An ack id may follow.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -60,15 +62,15 @@ impl ServerWithBystander {
     }
 }
 
-/// Returns the resident memory of this process, which includes the server.
+/// The server runs in this process, so its memory is included.
 fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap_or_default() << 10
 }
 
-/// Sends packets on a new connection, and returns true if it still works. A bad packet is either ignored or closes only
-/// its own connection.
+/// Sends packets on a new connection, and returns true if an `echo` is then still acked. Callers that ignore the result
+/// allow either outcome: a bad packet is ignored, or closes only its own connection.
 async fn connection_survives_packets(node: &ClientPortFixture, packets: impl IntoIterator<Item = Message>) -> bool {
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;
@@ -90,8 +92,7 @@ async fn connection_survives_packets(node: &ClientPortFixture, packets: impl Int
     }
 }
 
-/// Sends a packet on a new connection, and returns true if the server closes it. Nothing else is sent, because the
-/// server may still respond to later packets before the close takes effect.
+/// Sends no `echo` after the packet, because the server might still ack that before the close takes effect.
 async fn packet_closes_connection(node: &ClientPortFixture, packet: &str) -> bool {
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;

@@ -1,7 +1,7 @@
 //! Tests packets from clients on both transports: events with unusual names, oversized packets, and sessions that
 //! socketioxide aborts.
 //!
-//! In raw packets, `42` is EVENT, `43` ACK and `45N-` an event with N attachments. An ack id may follow.
+//! In raw packets, `40` is CONNECT, `42` EVENT, `43` ACK and `45N-` an event with N attachments. An ack id may follow.
 
 use std::time::Duration;
 
@@ -31,7 +31,6 @@ impl<'a> Client<'a> {
         [Self::WebSocket(Box::new(ws)), Self::Polling { node, path }]
     }
 
-    /// Sends packets, and waits for a packet that begins with `start`.
     async fn send_and_await(&mut self, packets: &[Message], start: &str) -> String {
         match self {
             Self::WebSocket(ws) => {
@@ -48,7 +47,7 @@ impl<'a> Client<'a> {
             Self::Polling { node, path } => {
                 let body = packets.iter().map(|packet| match packet {
                     Message::Text(text) => text.to_string(),
-                    // Three zero bytes in base64.
+                    // The only attachment in these tests: three zero bytes, as `b` and base64.
                     _ => "bAAAA".to_owned(),
                 });
                 node.post(path, &body.collect::<Vec<_>>().join("\x1e")).await;
@@ -58,7 +57,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Starts a node that acks each event with the name of its handler and the arguments it received.
+/// Starts a node whose handlers ack each event. For the fallback's "mark", see `event_name_escapes`.
 async fn start_acking_node() -> ClientPortFixture {
     let node = ClientPortFixture::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {

@@ -22,7 +22,7 @@ use crate::harness::client_port::*;
 
 /// Cases per parser test, unless `MOIM_TEST_SECONDS` sets a duration.
 const PARSER_FUZZ_CASE_COUNT: u64 = 2000;
-/// The same for tests that need a server.
+/// Like [`PARSER_FUZZ_CASE_COUNT`], for tests that need a server.
 const SERVER_FUZZ_CASE_COUNT: u64 = 50;
 
 const VALID_PACKET_CORPUS: [&str; 14] = [
@@ -63,7 +63,6 @@ impl FuzzRng {
         choices[self.below(choices.len())]
     }
 
-    /// Returns a packet with some characters removed and some fragments inserted at random positions.
     fn mutated_packet(&mut self) -> String {
         let mut characters: Vec<char> = self.pick(&VALID_PACKET_CORPUS).chars().collect();
         for _ in 0..self.below(4) {
@@ -80,7 +79,6 @@ impl FuzzRng {
     }
 }
 
-/// Returns the seeds of a test: `default_count` of them, or as many as fit into `MOIM_TEST_SECONDS`.
 fn fuzz_seeds(default_count: u64) -> impl Iterator<Item = u64> {
     let seconds = std::env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     let duration = seconds.map(Duration::from_secs);
@@ -189,7 +187,7 @@ const FORWARDED_HEADER_FRAGMENTS: [&str; 16] = [
     "\u{e9}",
 ];
 
-/// Balancers append to the client's headers, so nothing that the client writes can hide its address.
+/// Balancers append to the headers that the client sent, so nothing that the client writes can hide its address.
 #[test]
 fn client_address_is_found_despite_forged_headers() {
     let trusted = ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().unwrap());

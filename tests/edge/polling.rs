@@ -1,6 +1,7 @@
 //! Tests long-polling: pending polls, the end of a session, refusals, and the upgrade to a WebSocket.
 //!
-//! In raw packets, `1` is close, `2` ping, `3` pong, `5` upgrade, `6` noop, `40` CONNECT and `42` EVENT.
+//! In raw packets, `1` is close, `2` ping, `3` pong, `5` upgrade, `6` noop, `40` CONNECT and `42` EVENT. To upgrade, a
+//! client opens a WebSocket, sends `2probe`, receives `3probe`, and commits with `5`.
 
 use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
@@ -64,6 +65,7 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
     assert_eq!(node.request("POST", &path, "3").await, bad, "a post to one");
     let transport = node.transports.all().pop().expect("one");
     assert!(transport.is_websocket() && !transport.is_proxied());
+    // This would hang if more bytes were counted as queued than as written.
     transport.wait_until_drained(0).await;
 
     drop(ws);
@@ -160,7 +162,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
             let Ok(mut ws) = node.try_upgrade(&path).await else { continue };
             send_packet(&mut ws, "2probe").await;
             assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
-            // The node waits longer before each release, so these polls widen the window for the next one.
+            // The node holds each poll longer than the previous one, so these polls make the race easier to win.
             for _ in 0..6 {
                 assert_eq!(node.get(&path).await, noop_response);
             }

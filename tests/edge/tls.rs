@@ -129,7 +129,7 @@ async fn tls_websocket_works_and_closes_gracefully() {
     }
     let transport = node.transports.all().pop().unwrap();
     transport.close_gracefully().await;
-    // A TLS connection that ends without `close_notify` would be an I/O error.
+    // A protocol error means only that the close frame is missing. A missing TLS `close_notify` would be an I/O error.
     let end = timeout(TEST_WAIT_TIMEOUT, ws.next()).await.unwrap();
     assert!(matches!(end, Some(Err(tokio_tungstenite::tungstenite::Error::Protocol(_)))), "{end:?}");
 }
@@ -194,7 +194,7 @@ async fn stalled_handshake_holds_a_slot() {
     let node = start_one_slot_node(&files, TEST_WAIT_TIMEOUT).await;
     let full = async {
         loop {
-            // An earlier connection may still hold the only slot.
+            // Retry, because an earlier connection may hold the only slot when the stalled one arrives.
             let _stalled = begin_stalled_handshake(&node).await;
             if https_get(&node, &files, "", "/readyz").await.ends_with("full") {
                 return;

@@ -2,7 +2,7 @@
 //! it.
 //!
 //! Engine.IO's packets are `0` open, `1` close, `2` ping, `3` pong, `5` upgrade and `6` noop. Socket.IO's are `40`
-//! CONNECT, `41` DISCONNECT, `42` EVENT, `43` ACK and `44` CONNECT_ERROR.
+//! CONNECT, `41` DISCONNECT, `42` EVENT, `43` ACK and `44` CONNECT_ERROR. `\x1e` separates packets in an HTTP body.
 
 use std::{
     convert::Infallible,
@@ -259,8 +259,8 @@ pub async fn send_packet(ws: &mut WebSocketStream<TcpStream>, packet: &str) {
     ws.send(Message::text(packet)).await.unwrap();
 }
 
-/// Sends a CONNECT and waits for `ready`. socketioxide sends the CONNECT reply before it runs the connect handler, and
-/// drops events until then. `namespace` is in wire form: `""` or `"/name,"`.
+/// Sends a CONNECT and waits for `ready`. The CONNECT reply is not enough, because socketioxide drops events until the
+/// connect handler has run, which happens after the reply. `namespace` is in wire form: `""` or `"/name,"`.
 pub async fn connect_until_ready(ws: &mut WebSocketStream<TcpStream>, namespace: &str) {
     send_packet(ws, &format!("40{namespace}")).await;
     assert!(next_websocket_text(ws).await.unwrap().starts_with("40"));

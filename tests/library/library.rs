@@ -86,7 +86,7 @@ async fn validate_event(_: SocketRef, event: Event) -> Result<(), &'static str> 
     }
 }
 
-/// Replaces the message `/roll` with a number that differs on each attempt.
+/// Replaces the message `/roll` with a number that differs each time the middleware runs.
 async fn roll_dice(_: SocketRef, event: Event) -> Result<Verdict, &'static str> {
     static ROLLS: AtomicUsize = AtomicUsize::new(1);
     let mut message: serde_json::Value = event.data().unwrap_or_default();
@@ -97,7 +97,7 @@ async fn roll_dice(_: SocketRef, event: Event) -> Result<Verdict, &'static str> 
     Ok(Verdict::Changed(message))
 }
 
-/// Echoes a move. The shape of the arguments depends on the move's number.
+/// The shape of the arguments depends on the move's number.
 async fn echo_move(socket: SocketRef, Data(n): Data<u32>) {
     let sent = match n % 4 {
         0 => socket.emit("moved", &(n, "north")),
@@ -109,7 +109,6 @@ async fn echo_move(socket: SocketRef, Data(n): Data<u32>) {
     sent.ok();
 }
 
-/// Sends a text to one player, on any node.
 async fn send_whisper(socket: SocketRef, io: SocketIo, Data(whisper): Data<Whisper>, ack: AckSender) {
     let Some(table) = io.of(socket.ns()) else { return };
     let sent = table.to(whisper.to).emit("whisper", &json!({ "from": socket.id, "text": whisper.text })).await;
@@ -131,6 +130,7 @@ async fn count_players(io: SocketIo, State(players): State<PlayerCount>, ack: Ac
 /// again. The publish is idempotent, because both use the session's id as the message id (`mid`).
 async fn announce_departure(cluster: Cluster, end: SessionEnd) {
     println!("the session {} of {} has ended: {:?}", end.id, end.user, end.reason);
+    // Gives the test time to stop this node.
     if end.user == "slow" {
         sleep(Duration::from_secs(2)).await;
     }

@@ -1,9 +1,9 @@
 //! A Rust port of `tests/clients/library/parity/app.mjs`, a Socket.IO app for Node.js.
-//! `tests/clients/library/parity.test.mjs` runs the same clients against both, and checks that they contain the API
-//! equivalents in `src/docs/extend/rust-handlers.md`.
+//! `tests/clients/library/parity.test.mjs` runs the same clients against both. It also checks that both contain the
+//! snippets under "API equivalents" in `src/docs/extend/rust-handlers.md` verbatim, so keep their names.
 //!
 //! The `/work` namespace and route exist only here: `tests/clients/library/application_work.test.mjs` stops the node
-//! while they run. The `KEEP` environment variable is `events`, `connections` or empty.
+//! while they run.
 
 use std::{collections::BTreeSet, env, path::PathBuf, sync::Arc, time::Duration};
 
@@ -138,6 +138,7 @@ async fn request_ack(socket: &SocketRef) -> Result<String, Box<dyn std::error::E
 }
 
 async fn register_room_events(socket: SocketRef) {
+    // `register_emit_events` also registers `twice` and a fallback. Both registrations must run.
     socket.on("twice", async |socket: SocketRef| _ = socket.emit("second", &1));
     socket.on_fallback(async |socket: SocketRef| _ = socket.emit("any again", &1));
     socket.on("join", async |socket: SocketRef, Data::<String>(room), ack: AckSender| {

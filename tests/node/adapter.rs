@@ -130,11 +130,10 @@ async fn acks_come_back_from_all_nodes() {
         let acks = client.emit_and_await_ack("broadcast_with_ack", json!(null)).await;
         assert_eq!(json_to_unique_strings(&acks[0]), expected);
     }
-    // Acks carry the public sids, which clients know.
     let all: BTreeSet<String> = client_sids(&clients);
     assert_eq!(query(&clients[0], "who_acks", json!(null)).await, all, "acks carry the sids that clients know");
 
-    // A missing ack becomes an error after the timeout, without affecting the others.
+    // `acks_within` asks every client for an ack within this many ms, and returns each outcome by sid.
     clients[4].set_auto_ack(false);
     let began = Instant::now();
     let acks = clients[0].emit_and_await_ack("acks_within", json!(400)).await;
@@ -213,7 +212,7 @@ async fn remote_socket_follows_its_client_across_nodes() {
     let cluster = ChildProcessCluster::start().await;
     let [holder, _, mut client] = cluster.connect_clients(3).await.try_into().ok().unwrap();
     holder.emit_and_await_ack("keep_remote_sock", json!(client.sid)).await;
-    // The client is fetched on node 2. It moves to node 1, to the handler's own node 0, and back.
+    // A handler on node 0 now keeps a `RemoteSocket` for the client, which starts on node 2.
     for node in [2, 1, 0, 2] {
         if client.node != node {
             let auth = json!({ "pid": client.pid });
@@ -305,7 +304,7 @@ fn silence_all_but_first(clients: &[SocketIoTestClient]) -> (&SocketIoTestClient
     (acking, silent)
 }
 
-/// Waits until `requester` has received the ack of `responder`, whose node has by then reported which acks are due.
+/// Waits until `requester` has the ack of `responder`. By then, the responder's node has listed all acks that it owes.
 async fn wait_for_ack_from(requester: &SocketIoTestClient, responder: &SocketIoTestClient) {
     while requester.expect_event("acked").await[0] != json!({ "by": responder.sid }) {}
 }

@@ -50,7 +50,7 @@ fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
     let is_chat = ["/v1/rooms", "/v1/users", "/v1/sids", "/v1/direct", "/v1/emit", "/v1/import"]
         .iter()
         .any(|prefix| path.starts_with(prefix));
-    // Unknown routes respond with 404 or 405, not 403.
+    // For the roles that use this flag, an unknown route responds with 404 or 405, not 403.
     let is_unknown = !route_exists(method, path);
     match role {
         Role::Monitor => method == "GET" && (is_status || is_unknown),

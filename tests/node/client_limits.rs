@@ -1,4 +1,6 @@
 //! Tests the limits on clients: one client exceeds a limit, and the tests check how it and the others are affected.
+//!
+//! In raw packets, `40` is CONNECT, `42` EVENT and `43` ACK. An ack id may follow.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -27,7 +29,6 @@ use crate::harness::{
 
 type WebSocket = WebSocketStream<TcpStream>;
 
-/// An in-process node with custom limits.
 struct NodeWithLimits {
     client_address: SocketAddr,
     admin: SocketAddr,
@@ -187,7 +188,7 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
         }
     };
 
-    // A room keeps 20 messages of 1 KiB, so the quota runs out before the fourth room is full.
+    // Each room keeps 20 messages of 1 KiB, so the user's 64 KiB run out before the fourth room is full.
     let mut accepted = Vec::new();
     for room in ["a", "b", "c", "d"] {
         let mut count = 0;
@@ -323,8 +324,8 @@ async fn sessions_are_limited_per_forwarded_address() {
         assert_eq!(read_http_status(&mut send_polling_handshake(&node, "", address).await).await, wanted, "{address}");
     }
 
-    // The WebSocket is accepted and then closed, because a refused upgrade would leave the client on long-polling
-    // permanently.
+    // A browser's WebSocket over the limit is accepted and then closed, because after a refused handshake the client
+    // would stay on long-polling.
     let request = node.browser_handshake().with_header("x-forwarded-for", "203.0.113.9");
     let tcp = TcpStream::connect(&node.address).await.unwrap();
     let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
@@ -333,7 +334,6 @@ async fn sessions_are_limited_per_forwarded_address() {
     let service_restart_code = 1012;
     assert!(matches!(message, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == service_restart_code));
 
-    // A slot becomes free when its session ends.
     node.transports.all().iter().for_each(|transport| transport.cut());
     let again = async {
         while read_http_status(&mut send_polling_handshake(&node, "", "203.0.113.9").await).await != "200" {

@@ -35,9 +35,9 @@ use crate::harness::{
     ports,
 };
 
-/// Far longer than any wait in these tests.
+/// The time over which a drain spreads its closes. Far longer than any wait in these tests.
 const LONG_DRAIN_WINDOW: Duration = Duration::from_secs(3600);
-/// Longer than a seat, the queue in front of a socket, waits for that socket.
+/// Longer than the timeout with which a seat normally waits for its socket.
 const SLOW_CONNECT_HANDLER_DELAY: Duration = Duration::from_secs(6);
 
 struct NodeWithAppHandlers {
@@ -88,7 +88,6 @@ async fn wait_for_websocket_close(ws: &mut WebSocketStream<TcpStream>) {
     while next_websocket_text(ws).await.is_some() {}
 }
 
-/// Waits for a packet that begins with `start`, discarding earlier ones.
 async fn wait_for_packet(ws: &mut WebSocketStream<TcpStream>, start: &str) -> String {
     loop {
         let packet = next_websocket_text(ws).await.expect("it is still there");
@@ -135,7 +134,7 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
     .await;
     let mut one = node.connect_client().await;
     let mut two = node.connect_client().await;
-    // The drain closes one client now, and the other only much later in its window. That one leaves by itself.
+    // The drain closes one client now, and would close the other much later. The other leaves by itself instead.
     node.running.request_stop();
     tokio::select! {
         () = wait_for_websocket_close(&mut one) => drop(two),
