@@ -29,7 +29,9 @@ use crate::harness::{
 };
 
 const LARGE_ROOM_MEMBER_COUNT: usize = 20_000;
-const LISTED_MEMBERS_MAX: usize = 100;
+const JOIN_ACK_MEMBERS_MAX: usize = 100;
+const USERS_PAGE_SIZE: usize = 1000;
+const DISCONNECT_PACKET: &str = "41";
 /// How many members' commands are in flight at once.
 const JOIN_BATCH_SIZE: usize = 100;
 
@@ -188,11 +190,11 @@ fn assert_join_effects_are_bounded(effects_per_join: &[Vec<Effect>]) {
 
 async fn fetch_members_and_count_pages(client: &mut ChatTestClient) -> (BTreeSet<String>, usize) {
     let mut members = BTreeSet::new();
-    let mut query = json!({ "room": "large", "limit": 1000 });
+    let mut query = json!({ "room": "large", "limit": USERS_PAGE_SIZE });
     let mut pages = 0;
     loop {
         let (mut page, bytes) = client.request("users", query.clone()).await;
-        assert!(bytes < 1000 * 50, "a page takes under 50 bytes per member, but has {bytes} bytes");
+        assert!(bytes < USERS_PAGE_SIZE * 50, "a page takes under 50 bytes per member, but has {bytes} bytes");
         pages += 1;
         members.extend(page["users"].as_array().unwrap().iter().map(|row| row["user"].as_str().unwrap().to_owned()));
         if page["next"].is_null() {
@@ -202,14 +204,24 @@ async fn fetch_members_and_count_pages(client: &mut ChatTestClient) -> (BTreeSet
     }
 }
 
+fn assert_join_ack_is_bounded(ack: &Value, bytes: usize) {
+    let first_members: Vec<String> =
+        (0..JOIN_ACK_MEMBERS_MAX - 1).map(|n| nth_room_member(n).as_str().to_owned()).collect();
+    let listed: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
+    assert_eq!(listed.len(), JOIN_ACK_MEMBERS_MAX);
+    assert_eq!(listed[0], "joiner", "the joiner is listed ahead of the stored members");
+    assert_eq!(listed[1..], first_members);
+    assert!(bytes < JOIN_ACK_MEMBERS_MAX * 20 + 200, "an ack takes about 20 bytes per name, but has {bytes} bytes");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let data = tempfile::tempdir().unwrap();
     let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
     let directory = data.path().join("data");
-    let effects = fill_room_with_members(&directory, TcpListener::bind(peer).unwrap()).await;
-    assert_eq!(effects.len(), LARGE_ROOM_MEMBER_COUNT);
-    assert_join_effects_are_bounded(&effects);
+    let effects_per_join = fill_room_with_members(&directory, TcpListener::bind(peer).unwrap()).await;
+    assert_eq!(effects_per_join.len(), LARGE_ROOM_MEMBER_COUNT);
+    assert_join_effects_are_bounded(&effects_per_join);
 
     let mut running =
         InProcessNode::start(in_process_node::single_node_config("one", directory, [client, admin, peer]));
@@ -219,28 +231,25 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     watcher.request("join", json!("large")).await;
     let mut joiner = ChatTestClient::connect(client, "joiner").await;
     let (ack, bytes) = joiner.request("join", json!("large")).await;
-    assert_eq!(ack["count"], json!(LARGE_ROOM_MEMBER_COUNT + 2));
-    let first_members: Vec<String> =
-        (0..LISTED_MEMBERS_MAX - 1).map(|n| nth_room_member(n).as_str().to_owned()).collect();
-    let listed: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
-    assert_eq!(listed.len(), LISTED_MEMBERS_MAX);
-    assert_eq!(listed[0], "joiner");
-    assert_eq!(listed[1..], first_members);
-    assert!(bytes < LISTED_MEMBERS_MAX * 20 + 200, "an ack takes about 20 bytes per name, but has {bytes} bytes");
+    let member_count = LARGE_ROOM_MEMBER_COUNT + 2;
+    assert_eq!(ack["count"], json!(member_count), "the watcher and the joiner count too");
+    assert_join_ack_is_bounded(&ack, bytes);
 
     // A member comes online, and two go offline. The watcher must be told none of this, nor of the join above.
     let mut member = ChatTestClient::connect(client, "member-19999").await;
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]), "the first event, `ready`, lists the room");
-    member.send("41".to_owned()).await;
-    joiner.send("41".to_owned()).await;
+    member.send(DISCONNECT_PACKET.to_owned()).await;
+    joiner.send(DISCONNECT_PACKET.to_owned()).await;
 
     let (members, pages) = fetch_members_and_count_pages(&mut watcher).await;
-    assert_eq!((pages, members.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each member is listed once");
+    assert_eq!(members.len(), member_count, "each member is listed");
+    assert_eq!(pages, member_count.div_ceil(USERS_PAGE_SIZE));
 
     // Acks and events share one order, so after this ack the watcher has received all earlier events.
     watcher.request("message", json!({ "room": "large", "text": "mark" })).await;
     let received = watcher.events_named(&["joined", "left", "online", "offline"]);
-    assert!(matches!(received[..], [event] if event[0] == "joined" && event[1]["user"] == "watcher"), "{received:?}");
+    let is_own_join = |event: &Value| event[0] == "joined" && event[1]["user"] == "watcher";
+    assert!(matches!(received[..], [event] if is_own_join(event)), "{received:?}");
 
     running.request_stop();
     running.exit_result(TEST_WAIT_TIMEOUT).await.unwrap();

@@ -15,7 +15,12 @@ use crate::harness::{
     ports::reserve_addresses,
 };
 
-/// A command's exit code, stdout and stderr.
+const EXIT_FAILED: Option<i32> = Some(1);
+const EXIT_INVALID: Option<i32> = Some(2);
+const EXIT_UNSAFE: Option<i32> = Some(3);
+
+const NODE4_INDEX: usize = 3;
+
 #[derive(Debug, PartialEq)]
 struct CliOutput {
     code: Option<i32>,
@@ -41,8 +46,8 @@ impl MembershipTestCluster {
         let addresses = reserve_addresses(9);
         let peers = addresses.iter().step_by(3).map(SocketAddr::to_string).collect();
         let mut cluster = Self { nodes: Vec::new(), peers };
-        for i in 0..3 {
-            cluster.add_node(&format!("node{}", i + 1), &addresses[i * 3..i * 3 + 3], Some(3));
+        for (name, addresses) in ["node1", "node2", "node3"].into_iter().zip(addresses.chunks(3)) {
+            cluster.add_node(name, addresses, Some(3));
         }
         for i in 0..3 {
             cluster.wait_ready(i).await;
@@ -138,8 +143,7 @@ fn node_names_with_role<'a>(nodes: &'a Value, role: &str) -> Vec<&'a str> {
     rows.map(|row| row["name"].as_str().expect("a name")).collect()
 }
 
-async fn assert_node4_is_reported_as_learner(cluster: &MembershipTestCluster, followers: [usize; 2]) {
-    let [api_node, cli_node] = followers;
+async fn assert_node4_is_reported_as_learner(cluster: &MembershipTestCluster, api_node: usize, cli_node: usize) {
     let why = "3 were expected; ";
     let nodes = cluster
         .wait_for_node_list(api_node, "the list shows why it is a learner", |nodes| {
@@ -153,7 +157,8 @@ async fn assert_node4_is_reported_as_learner(cluster: &MembershipTestCluster, fo
 
     let reported = async {
         loop {
-            let (status, text) = cluster.admin_request(3, "GET", "/readyz?verbose", "").await.expect("a response");
+            let (status, text) =
+                cluster.admin_request(NODE4_INDEX, "GET", "/readyz?verbose", "").await.expect("a response");
             if status == 200 && text.contains("learner: ") && text.contains(why) {
                 return text;
             }
@@ -162,7 +167,8 @@ async fn assert_node4_is_reported_as_learner(cluster: &MembershipTestCluster, fo
     };
     let text = timeout(TEST_WAIT_TIMEOUT, reported).await.expect("the node reports the reason itself");
     assert!(text.starts_with("ready\n"), "a learner may have clients: {text}");
-    assert_eq!(cluster.admin_request(3, "GET", "/readyz", "").await.expect("a response"), (200, "ready".to_owned()));
+    let readiness = cluster.admin_request(NODE4_INDEX, "GET", "/readyz", "").await.expect("a response");
+    assert_eq!(readiness, (200, "ready".to_owned()));
     let CliOutput { code, out, .. } = cluster.run_node_command(cli_node, &["list"]).await;
     assert!(
         code == Some(0) && out.contains("node4 (learner): ") && out.contains("3 voters; can tolerate losing 1 of them"),
@@ -175,11 +181,11 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     let mut cluster = MembershipTestCluster::start().await;
     let node4_addresses = reserve_addresses(3);
     cluster.add_node("node4", &node4_addresses, None);
-    cluster.wait_ready(3).await;
+    cluster.wait_ready(NODE4_INDEX).await;
     let leader = cluster.leader().await;
     let api_node = (leader + 1) % 3;
     let cli_node = (leader + 2) % 3;
-    assert_node4_is_reported_as_learner(&cluster, [api_node, cli_node]).await;
+    assert_node4_is_reported_as_learner(&cluster, api_node, cli_node).await;
 
     let CliOutput { code, out, error } = cluster.run_node_command(cli_node, &["promote", "node4"]).await;
     assert_eq!(code, Some(0), "{error}");
@@ -249,7 +255,8 @@ async fn invalid_membership_requests_are_refused() {
     }
     let CliOutput { code, error, .. } =
         cluster.run_node_command(leader, &["replace", &cluster.nodes[follower].name]).await;
-    assert!(code == Some(3) && error.contains("no new node") && error.contains("an empty data directory"), "{error}");
+    assert_eq!(code, EXIT_UNSAFE, "{error}");
+    assert!(error.contains("no new node") && error.contains("an empty data directory"), "{error}");
     cluster.stop().await;
 }
 
@@ -287,36 +294,43 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
         })
         .await;
     let CliOutput { code, error, .. } = cluster.run_node_command(leader, &["remove", &alive_name]).await;
-    assert_eq!(code, Some(3), "{error}");
+    assert_eq!(code, EXIT_UNSAFE, "{error}");
     assert!(error.contains("1 of 2 voters would be up, and 2 are needed: first bring the others back"), "{error}");
     let CliOutput { code, error, .. } = cluster.run_node_command(leader, &["remove", "node9"]).await;
-    assert!(code == Some(2) && error.contains("no node \"node9\""), "{code:?} {error}");
+    assert!(code == EXIT_INVALID && error.contains("no node \"node9\""), "{code:?} {error}");
     let CliOutput { code, out, error } = cluster.run_node_command(leader, &["remove", &dead_name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("2 voters, 3 were expected; none of them may fail"), "{out}");
     let CliOutput { code, out, .. } = cluster.run_node_command(alive, &["list", "--json"]).await;
     let listed: Value = serde_json::from_str(&out).expect("JSON");
-    assert_eq!((code, node_names_with_role(&listed, "voter").len(), &listed["voters"]), (Some(0), 2, &json!(2)));
+    assert_eq!(code, Some(0));
+    assert_eq!(node_names_with_role(&listed, "voter").len(), 2);
+    assert_eq!(listed["voters"], 2);
 
     // A node without a quorum does not report itself as leader, even if it was one.
     cluster.nodes[alive].running.request_stop();
+    let cluster_report = async || {
+        let (_, report) = cluster.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await;
+        report
+    };
     let leaderless = async {
-        while cluster.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await.1["leader"] != Value::Null {
+        while !cluster_report().await["leader"].is_null() {
             sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(TEST_WAIT_TIMEOUT, leaderless).await.expect("nobody leads");
-    let (_, report) = cluster.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await;
+    let report = cluster_report().await;
     assert!(leader_row(&report).is_none(), "{report}");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_awaiting_cluster_formation_is_listed_by_name() {
-    let addresses = reserve_addresses(5);
-    let peers = [addresses[0], addresses[3], addresses[4]].map(|peer| peer.to_string());
+    let [peer, client, admin, absent_peer1, absent_peer2]: [SocketAddr; 5] =
+        reserve_addresses(5).try_into().expect("five");
+    let peers = [peer, absent_peer1, absent_peer2].map(|peer| peer.to_string());
     let mut cluster = MembershipTestCluster { nodes: Vec::new(), peers: peers.to_vec() };
-    cluster.add_node("first", &addresses[..3], Some(3));
+    cluster.add_node("first", &[peer, client, admin], Some(3));
     let queried = async {
         loop {
             match cluster.admin_request(0, "GET", "/v1/cluster", "").await {
@@ -350,16 +364,16 @@ async fn without_a_quorum_no_leader_is_shown_and_errors_name_the_quorum() {
     assert!(code == Some(0) && out.contains("there is no leader with a quorum now"), "{out}");
     let CliOutput { code, out, error } = cluster.run_cli_command(leader, &["status"]).await;
     assert!(
-        code == Some(1) && out.contains("this node cannot reach any of the others") && error.is_empty(),
+        code == EXIT_FAILED && out.contains("this node cannot reach any of the others") && error.is_empty(),
         "{out}{error}"
     );
     let CliOutput { code, out, error } = cluster.run_cli_command(leader, &["status", "--check"]).await;
-    assert!(code == Some(1) && out.is_empty() && error.contains("cannot reach any of the others"), "{out}{error}");
+    assert!(code == EXIT_FAILED && out.is_empty() && error.contains("cannot reach any of the others"), "{out}{error}");
 
     let stopped_name = cluster.nodes[others[0]].name.clone();
     for action in ["replace", "promote", "remove"] {
         let CliOutput { code, error, .. } = cluster.run_node_command(leader, &[action, &stopped_name]).await;
-        assert_eq!(code, Some(1), "{action}: {error}");
+        assert_eq!(code, EXIT_FAILED, "{action}: {error}");
         assert!(error.contains("there is no leader with a quorum now") && !error.contains("new node"), "{error}");
     }
     let (status, body) = cluster.admin_request_json(leader, "POST", "/v1/cluster/leader", Value::Null).await;
@@ -372,9 +386,9 @@ async fn node_add_prints_the_command_and_waits_for_the_voter() {
     let mut cluster = MembershipTestCluster::start().await;
     let leader = cluster.leader().await;
     let CliOutput { code, error, .. } = cluster.run_node_command(leader, &["add", "node1"]).await;
-    assert!(code == Some(2) && error.contains("node1 is already running"), "{code:?} {error}");
+    assert!(code == EXIT_INVALID && error.contains("node1 is already running"), "{code:?} {error}");
     let CliOutput { code, out, error } = cluster.run_node_command(leader, &["add", "node4", "--wait", "0"]).await;
-    assert_eq!(code, Some(1), "{error}");
+    assert_eq!(code, EXIT_FAILED, "{error}");
     assert!(
         out.contains("moim serve --name node4 --join ") && cluster.peers.iter().all(|peer| out.contains(peer)),
         "{out}"
@@ -385,7 +399,7 @@ async fn node_add_prints_the_command_and_waits_for_the_voter() {
     cluster.add_node("node4", &node4_addresses, None);
     let CliOutput { code, out, error } = cluster.run_node_command(leader, &["add", "node4", "--voter"]).await;
     // The node may have joined before the command's first check, in which case the command says so.
-    if code == Some(2) {
+    if code == EXIT_INVALID {
         assert!(error.contains("moim node promote node4"), "{error}");
     } else {
         assert!(code == Some(0) && out.contains("node4 votes: 4 voters"), "{code:?} {out} {error}");

@@ -86,6 +86,10 @@ async fn scrape_all_node_metrics(cluster: &ChildProcessCluster) -> Vec<MetricsSc
     scrapes
 }
 
+fn sample_per_node(scrapes: &[MetricsScrape], name: &str) -> Vec<f64> {
+    scrapes.iter().map(|node| node.get(name)).collect()
+}
+
 /// Reconnects the clients of a stopped node after `CLIENT_RECONNECT_DELAY`, alternating between `target_nodes`.
 async fn reconnect_to_other_nodes(
     cluster: &ChildProcessCluster,
@@ -99,11 +103,10 @@ async fn reconnect_to_other_nodes(
     let mut moved = Vec::new();
     for (n, client) in clients.into_iter().enumerate() {
         let node = target_nodes[n % 2];
-        let back =
-            SocketIoTestClient::connect_with_auth(cluster.client_addresses[node], node, &json!({ "pid": client.pid }))
-                .await;
-        assert_eq!(back.sid, client.sid, "the same session");
-        moved.push(back);
+        let auth = json!({ "pid": client.pid });
+        let resumed = SocketIoTestClient::connect_with_auth(cluster.client_addresses[node], node, &auth).await;
+        assert_eq!(resumed.sid, client.sid, "the same session");
+        moved.push(resumed);
     }
     moved
 }
@@ -138,6 +141,20 @@ async fn every_metric_is_exported_from_the_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn moved_clients_are_counted_on_their_new_node() {
     let mut cluster = ChildProcessCluster::start().await;
+    let clients = connect_six_clients_to_node_2_and_check_counts(&cluster).await;
+    let mut clients = restart_node_2_and_check_drain_gaps(&mut cluster, clients).await;
+    let clients_of_node_1: Vec<SocketIoTestClient> = clients.extract_if(.., |client| client.node == 1).collect();
+    let moved = kill_node_1_and_check_killed_gaps(&mut cluster, clients_of_node_1).await;
+
+    // No node considers this connection dead, so resuming its session is a takeover.
+    let auth = json!({ "pid": moved[0].pid });
+    let resumed = SocketIoTestClient::connect_with_auth(cluster.client_addresses[2], 2, &auth).await;
+    assert_eq!(resumed.sid, moved[0].sid);
+    assert_eq!(MetricsScrape::fetch(cluster.admin_addresses[2]).await.session_gaps("takeover").count, 1.0);
+    cluster.stop().await;
+}
+
+async fn connect_six_clients_to_node_2_and_check_counts(cluster: &ChildProcessCluster) -> Vec<SocketIoTestClient> {
     let mut clients = Vec::new();
     for _ in 0..6 {
         clients.push(SocketIoTestClient::connect(cluster.client_addresses[2], 2).await);
@@ -149,33 +166,43 @@ async fn moved_clients_are_counted_on_their_new_node() {
         clients[0].emit_and_await_ack("message", json!({ "room": "room", "text": "hello" })).await[0]["ok"],
         json!(true)
     );
-    let scrapes = scrape_all_node_metrics(&cluster).await;
+    let scrapes = scrape_all_node_metrics(cluster).await;
     assert_eq!(scrapes[2].get("moim_sockets"), 6.0);
     assert!(scrapes.iter().all(|node| node.get("moim_ready") == 1.0));
     assert_eq!(scrapes[2].get("moim_connections{transport=\"websocket\"}"), 6.0);
     assert_eq!(scrapes[2].get("moim_connections_opened_total{transport=\"websocket\"}"), 6.0);
     assert_eq!(scrapes[2].get("moim_connections_opened_total{transport=\"polling\"}"), 0.0);
     let messages = ["accepted", "delivered"].map(|what| scrapes[2].get(&format!("moim_messages_{what}_total")));
-    assert_eq!(messages, [1.0, 6.0], "one message, to each of them");
-    assert_eq!(scrapes[0].get("moim_messages_accepted_total"), 0.0, "it came to another node");
+    assert_eq!(messages, [1.0, 6.0], "one message was accepted, and delivered to each client");
+    assert_eq!(scrapes[0].get("moim_messages_accepted_total"), 0.0, "only the sender's node counts a message");
+    clients
+}
 
-    // Restart their node gracefully.
+async fn restart_node_2_and_check_drain_gaps(
+    cluster: &mut ChildProcessCluster,
+    clients: Vec<SocketIoTestClient>,
+) -> Vec<SocketIoTestClient> {
     cluster.stop_node(2).await;
-    let mut clients = reconnect_to_other_nodes(&cluster, clients, [0, 1]).await;
+    let moved = reconnect_to_other_nodes(cluster, clients, [0, 1]).await;
     cluster.restart_node(2).await;
-    let scrapes = scrape_all_node_metrics(&cluster).await;
+    let scrapes = scrape_all_node_metrics(cluster).await;
     let gaps: Vec<SessionGaps> = scrapes.iter().map(|node| node.session_gaps("drain")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.count).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
     assert!(gaps.iter().map(|gap| gap.seconds).sum::<f64>() >= 6.0 * CLIENT_RECONNECT_DELAY.as_secs_f64(), "{gaps:?}");
-    assert_eq!(scrapes.iter().map(|node| node.get("moim_sockets")).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
+    assert_eq!(sample_per_node(&scrapes, "moim_sockets"), [3.0, 3.0, 0.0]);
     // At least the joins are replayed, because the clients gave no offset that shows what they have seen.
-    assert!(scrapes.iter().map(|node| node.get("moim_messages_replayed_total")).sum::<f64>() >= 6.0);
+    assert!(sample_per_node(&scrapes, "moim_messages_replayed_total").iter().sum::<f64>() >= 6.0);
+    moved
+}
 
-    // Kill a node with three clients. Their gap starts now, not when the node is declared down. They return to node 0,
-    // because the freshly restarted node would not know of the death yet and would count a takeover.
-    let stranded: Vec<SocketIoTestClient> = clients.extract_if(.., |client| client.node == 1).collect();
+/// The clients' gaps start with the kill, not when the node is declared down.
+async fn kill_node_1_and_check_killed_gaps(
+    cluster: &mut ChildProcessCluster,
+    clients: Vec<SocketIoTestClient>,
+) -> Vec<SocketIoTestClient> {
     cluster.kill_node(1).await;
-    let moved = reconnect_to_other_nodes(&cluster, stranded, [0, 0]).await;
+    // All return to node 0. The freshly restarted node 2 would not know of the death yet, and would count a takeover.
+    let moved = reconnect_to_other_nodes(cluster, clients, [0, 0]).await;
     let scrapes = [
         MetricsScrape::fetch(cluster.admin_addresses[0]).await,
         MetricsScrape::fetch(cluster.admin_addresses[2]).await,
@@ -183,13 +210,7 @@ async fn moved_clients_are_counted_on_their_new_node() {
     let gaps: Vec<SessionGaps> = scrapes.iter().map(|node| node.session_gaps("killed")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.count).collect::<Vec<_>>(), [3.0, 0.0], "{gaps:?}");
     assert!(gaps.iter().all(|gap| gap.seconds >= gap.count * CLIENT_RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
-    let resumed: Vec<f64> = scrapes.iter().map(|node| node.get("moim_sessions_resumed_total")).collect();
+    let resumed = sample_per_node(&scrapes, "moim_sessions_resumed_total");
     assert_eq!(resumed, [6.0, 0.0], "node 0 resumed three sessions after the drain, and three after the kill");
-
-    // No node considers this connection dead, so resuming its session is a takeover.
-    let auth = json!({ "pid": moved[0].pid });
-    let back = SocketIoTestClient::connect_with_auth(cluster.client_addresses[2], 2, &auth).await;
-    assert_eq!(back.sid, moved[0].sid);
-    assert_eq!(MetricsScrape::fetch(cluster.admin_addresses[2]).await.session_gaps("takeover").count, 1.0);
-    cluster.stop().await;
+    moved
 }

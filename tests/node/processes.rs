@@ -124,7 +124,7 @@ async fn node() {
     config.join = serde_json::from_value(settings["join"].clone()).unwrap();
     config.expect = Some(3);
     config.drain.window = Duration::from_millis(200);
-    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let (stop, stop_requested) = tokio::sync::oneshot::channel::<()>();
     // Use a plain thread, because the runtime would wait for a blocked read when it shuts down.
     std::thread::spawn(move || {
         let mut lines = std::io::stdin().lines();
@@ -134,5 +134,6 @@ async fn node() {
             std::process::exit(1);
         }
     });
-    moim::server::run(config, adapter_test_app::adapter_test_handlers(), async { _ = stopped.await }).await.unwrap();
+    let shutdown = async { _ = stop_requested.await };
+    moim::server::run(config, adapter_test_app::adapter_test_handlers(), shutdown).await.unwrap();
 }

@@ -40,7 +40,7 @@ struct ReferenceLogTypeConfig;
 impl Types for ReferenceLogTypeConfig {
     type LogId = TermAndIndex;
     type LogPayload = String;
-    type Vote = (u64, u64);
+    type Vote = TermAndNode;
     type UserData = String;
     type Callback = SyncSender<io::Result<()>>;
 
@@ -54,6 +54,7 @@ impl Types for ReferenceLogTypeConfig {
 }
 
 type TermAndIndex = (u64, u64);
+type TermAndNode = (u64, u64);
 
 fn index_after(id: Option<TermAndIndex>) -> u64 {
     id.map_or(0, |(_, index)| index + 1)
@@ -65,7 +66,7 @@ struct RaftLogContents {
     last: Option<TermAndIndex>,
     purged: Option<TermAndIndex>,
     committed: Option<TermAndIndex>,
-    vote: Option<u64>,
+    vote_term: Option<u64>,
 }
 
 struct OurAndReferenceLog {
@@ -106,9 +107,9 @@ impl OurAndReferenceLog {
         self.reference.append(indexes.map(reference_entry)).unwrap();
     }
 
-    async fn truncate(&mut self, next: u64, last: Option<TermAndIndex>) {
-        self.ours.truncate_after(last.map(|(term, index)| log_id(term, index))).await.unwrap();
-        self.reference.truncate(next).unwrap();
+    async fn truncate(&mut self, first_removed: u64, last_kept: Option<TermAndIndex>) {
+        self.ours.truncate_after(last_kept.map(|(term, index)| log_id(term, index))).await.unwrap();
+        self.reference.truncate(first_removed).unwrap();
     }
 
     async fn purge(&mut self, (term, index): TermAndIndex) {
@@ -145,7 +146,7 @@ impl OurAndReferenceLog {
             last: state.last_log_id.map(term_and_index),
             purged: state.last_purged_log_id.map(term_and_index),
             committed: self.ours.read_committed().await.unwrap().map(term_and_index),
-            vote: self.ours.read_vote().await.unwrap().map(|vote| vote.leader_id.term),
+            vote_term: self.ours.read_vote().await.unwrap().map(|vote| vote.leader_id.term),
         }
     }
 
@@ -160,7 +161,7 @@ impl OurAndReferenceLog {
             last: state.last().copied(),
             purged: state.purged().copied(),
             committed: state.committed().copied(),
-            vote: state.vote().map(|(term, _)| *term),
+            vote_term: state.vote().map(|(term, _)| *term),
         }
     }
 }
@@ -217,7 +218,9 @@ async fn compare_with_reference_log(seed: u64) {
                 logs.append(new_entries_term, from..from + count).await;
             }
             3 if first_uncommitted > 0 => {
-                if let Some(upto) = id_at(rng.below(first_uncommitted)).filter(|id| Some(*id) > state.purged) {
+                if let Some(upto) = id_at(rng.below(first_uncommitted))
+                    && state.purged.is_none_or(|purged| upto > purged)
+                {
                     logs.purge(upto).await;
                 }
             }

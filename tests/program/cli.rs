@@ -56,6 +56,11 @@ fn invalid_config_file_is_refused_with_line_and_column() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn missing_config_file_is_a_transient_failure() {
+    let directory = tempfile::tempdir().expect("a directory");
     let mut missing = moim_command(&["serve"]);
     missing.env("MOIM_CONFIG", directory.path().join("none.toml"));
     let (code, error) = run_for_exit_code_and_stderr(missing);
@@ -225,38 +230,57 @@ fn change_command_prints_the_admin_address_unless_given_by_flag() {
 /// A backup in the first format, which every later version can restore.
 pub const GOLDEN_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests/golden/backup-1");
 
+fn paths_below(root: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(root).expect("a directory") {
+        let path = entry.expect("a file").path();
+        if path.is_dir() {
+            paths.extend(paths_below(&path));
+        }
+        paths.push(path);
+    }
+    paths
+}
+
+fn restore_golden_backup(data: &Path) -> (Option<i32>, String) {
+    let mut command = moim_command(&["restore", GOLDEN_BACKUP, "--data"]);
+    command.arg(data);
+    run_for_exit_code_and_stderr(command)
+}
+
+fn restore_below_non_root_directory(parent: &Path) -> PathBuf {
+    let is_root = owner_of(parent) == 0;
+    if is_root {
+        let nobody = Some(65_534);
+        chown(parent, nobody, nobody).expect("root may");
+    }
+    let data = parent.join("node");
+    let (code, error) = restore_golden_backup(&data);
+    assert_eq!(code, Some(0), "{error}");
+    data
+}
+
+fn owner_of(path: &Path) -> u32 {
+    path.symlink_metadata().expect("it is there").uid()
+}
+
 /// Root runs the restore, but the node runs as another user.
 #[test]
 fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
     let parent = tempfile::tempdir().expect("a directory");
-    let owner = |path: &Path| path.symlink_metadata().expect("it is there").uid();
-    if owner(parent.path()) == 0 {
-        let nobody = Some(65_534);
-        chown(parent.path(), nobody, nobody).expect("root may");
+    restore_below_non_root_directory(parent.path());
+    let paths = paths_below(parent.path());
+    for path in &paths {
+        assert_eq!(owner_of(path), owner_of(parent.path()), "{}", path.display());
     }
-    let data = parent.path().join("node");
-    let restore = || {
-        let mut command = moim_command(&["restore", GOLDEN_BACKUP, "--data"]);
-        command.arg(&data);
-        run_for_exit_code_and_stderr(command)
-    };
-    let (code, error) = restore();
-    assert_eq!(code, Some(0), "{error}");
+    assert!(paths.len() > 5, "{paths:?}");
+}
 
-    let mut directories = vec![parent.path().to_owned()];
-    let mut file_count = 0;
-    while let Some(directory) = directories.pop() {
-        for path in std::fs::read_dir(directory).expect("a directory").map(|file| file.expect("a file").path()) {
-            assert_eq!(owner(&path), owner(parent.path()), "{}", path.display());
-            file_count += 1;
-            if path.is_dir() {
-                directories.push(path);
-            }
-        }
-    }
-    assert!(file_count > 5, "{file_count} files");
-
-    let (code, error) = restore();
+#[test]
+fn a_restored_directory_is_neither_restored_again_nor_recovered() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let data = restore_below_non_root_directory(parent.path());
+    let (code, error) = restore_golden_backup(&data);
     assert!(code == Some(3) && error.contains("is not empty") && error.contains("Nothing was written"), "{error}");
 
     // Recovering the restored node must not create another cluster, because the other nodes would not belong to it.
@@ -368,8 +392,10 @@ impl Drop for DevClusterFixture {
 /// Returns true if the process is gone or a zombie.
 fn has_process_exited(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let state = stat.rsplit(')').next().unwrap_or_default();
-    state.is_empty() || state.trim_start().starts_with('Z')
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let is_gone = after_name.is_empty();
+    let is_zombie = after_name.trim_start().starts_with('Z');
+    is_gone || is_zombie
 }
 
 #[test]
@@ -383,11 +409,11 @@ fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
             let now = dev.node_pids();
             now[1] != before[1] && now[2] != before[2] && (0..=3).all(|node| dev.is_node_ready(node))
         }),
-        "both come back"
+        "the two nodes that were signalled come back"
     );
 
     let after = dev.node_pids();
-    assert_eq!(after[0], before[0], "and nobody else was touched");
+    assert_eq!(after[0], before[0], "the other node was not restarted");
     send_signal(dev.process.id(), Signal::TERM);
     let mut status = None;
     assert!(becomes_true_within(15, || {

@@ -154,7 +154,17 @@ fn read_stderr(child: &mut Child) -> String {
 #[ignore = "needs mount"]
 fn full_disk_makes_a_node_unready_until_space_is_freed() {
     let disk = SmallTmpfsDisk::mount();
+    let node = check_readiness_follows_disk_usage(&disk);
+    check_restart_on_full_disk_releases_reserve(&disk, node);
+    check_start_without_reserve_reports_lack_of_space(&disk);
+
+    disk.remove_filler();
     let mut node = SmallDiskNode::start(&disk);
+    node.wait_for_readiness("200 OK");
+}
+
+fn check_readiness_follows_disk_usage(disk: &SmallTmpfsDisk) -> SmallDiskNode {
+    let mut node = SmallDiskNode::start(disk);
     node.wait_for_readiness("200 OK");
 
     disk.fill_to_percent(83);
@@ -166,24 +176,29 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
     assert!(node.get_readiness().unwrap().contains("503"));
     disk.remove_filler();
     node.wait_for_readiness("200 OK");
+    node
+}
 
-    // The node starts even with no space left, by releasing its reserve.
+/// The reserve is a file that a node deletes in order to start on a full disk.
+fn check_restart_on_full_disk_releases_reserve(disk: &SmallTmpfsDisk, node: SmallDiskNode) {
     let reserve = disk.0.path().join("data/reserve");
     assert!(becomes_true_within(TEST_WAIT_TIMEOUT.as_secs(), || reserve.exists()), "no new reserve");
     node.kill();
     disk.fill_to_percent(OVERFULL_PERCENT);
-    let mut node = SmallDiskNode::start(&disk);
+    let mut node = SmallDiskNode::start(disk);
     // The reserve is a quarter of this small disk, so releasing it makes the node ready for now.
     node.wait_for_readiness("200 OK");
     assert!(!reserve.exists());
     disk.fill_to_percent(95);
     node.wait_for_readiness("disk");
     node.kill();
+}
 
-    // Without a reserve, the node reports the lack of space. It exits if it needs space to start, and waits otherwise.
+/// The node exits if it needs space to start, and waits otherwise.
+fn check_start_without_reserve_reports_lack_of_space(disk: &SmallTmpfsDisk) {
     disk.remove_filler();
     disk.fill_to_percent(OVERFULL_PERCENT);
-    let mut node = SmallDiskNode::start(&disk);
+    let mut node = SmallDiskNode::start(disk);
     let mut response = String::new();
     let has_reacted = || {
         response = node.get("/readyz?verbose").unwrap_or_default();
@@ -195,9 +210,6 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
         assert!(!status.success() && why.contains("No space left"), "{status}: {why}");
     }
     node.kill();
-    disk.remove_filler();
-    let mut node = SmallDiskNode::start(&disk);
-    node.wait_for_readiness("200 OK");
 }
 
 #[test]
@@ -215,7 +227,7 @@ fn a_failed_sync_ends_the_node_with_a_line_that_says_what_to_do() {
     // The error appears twice: in the log, and as the final message.
     let lines: Vec<&str> = why.lines().collect();
     let [logged, last] = lines[..] else { panic!("{} lines: {why}", lines.len()) };
-    assert!(logged.contains("ERROR moim_raft") && last.starts_with("moim: "), "{why}");
+    assert!(logged.contains("ERROR moim_raft") && last.starts_with("moim: "), "logged, then printed at exit: {why}");
     for line in lines {
         assert!(line.contains("Input/output error") && line.contains("start this node again"), "{why}");
     }

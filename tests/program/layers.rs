@@ -61,8 +61,11 @@ fn no_module_imports_from_a_higher_layer() {
         for_each_source_file(Path::new(directory), &mut |file, text| {
             let module = module_path_of_file(file);
             let Some(file_layer) = layers.layer_of(&module) else { return };
-            // Importing the whole directory would expose every layer under a name that this check cannot follow.
-            let is_upward = |path: &ModulePath| *path == layers.module || layers.layer_of(path) > Some(file_layer);
+            let is_upward = |path: &ModulePath| {
+                // Importing the whole directory would expose every layer under a name that this check cannot follow.
+                let is_whole_directory = *path == layers.module;
+                is_whole_directory || layers.layer_of(path).is_some_and(|layer| layer > file_layer)
+            };
             let upward = used_module_paths(text, &module).into_iter().filter(is_upward);
             violations.extend(upward.map(|path| format!("{} uses {}", file.display(), path.join("::"))));
         });
@@ -74,7 +77,8 @@ fn no_module_imports_from_a_higher_layer() {
 fn each_module_has_a_layer() {
     for (directory, order) in MODULE_LAYER_ORDER {
         let paths = fs::read_dir(directory).expect(directory).map(|entry| entry.expect(directory).path());
-        let sources = paths.filter(|path| path.extension().is_none_or(|extension| extension == "rs"));
+        let is_directory_or_rust_file = |path: &PathBuf| path.extension().is_none_or(|extension| extension == "rs");
+        let sources = paths.filter(is_directory_or_rust_file);
         let mut found: Vec<_> = sources.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
         found.retain(|module| !MODULES_ABOVE_ALL_LAYERS.contains(&module.as_str()));
         found.sort();
@@ -116,7 +120,10 @@ fn layer_check_parses_every_form_of_use_statement() {
 fn a_re_export_has_the_layer_of_its_module() {
     let layers = DirectoryModuleLayers::from_root_module("src/client", "transport accept");
     let layer_of = |name: &str| layers.layer_of(&["client".to_owned(), name.to_owned()]);
-    assert_eq!(["Transport", "accept", "AllowedOrigins", "Unknown"].map(layer_of), [Some(0), Some(1), Some(1), None]);
+    assert_eq!(layer_of("accept"), Some(1));
+    assert_eq!(layer_of("Transport"), Some(0), "re-exported from `transport`");
+    assert_eq!(layer_of("AllowedOrigins"), Some(1), "re-exported from `accept`");
+    assert_eq!(layer_of("Unknown"), None);
 }
 
 struct DirectoryModuleLayers {
@@ -194,7 +201,8 @@ fn parse_use_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<Modul
     if let Some(mut rest) = text.strip_prefix('{') {
         while !rest.trim_start().starts_with('}') {
             rest = parse_use_tree(rest.trim_start(), path.clone(), paths);
-            rest = rest.trim_start_matches(|c| c != ',' && c != '}').trim_start_matches(',');
+            let after_alias_or_glob = rest.trim_start_matches(|c| c != ',' && c != '}');
+            rest = after_alias_or_glob.trim_start_matches(',');
         }
         return &rest.trim_start()[1..];
     }

@@ -17,11 +17,10 @@ use tokio_util::task::AbortOnDropHandle;
 struct MockAdminCluster {
     leader: &'static str,
     directory: PathBuf,
-    /// Refuses every drain and upgrade.
-    refuses_requests: bool,
+    refuses_drains_and_upgrades: bool,
     unready_node: Option<&'static str>,
     learner: Option<&'static str>,
-    failing_node: Option<&'static str>,
+    script_fails_on: Option<&'static str>,
     /// The node that never comes back from its restart.
     lost_node: Option<&'static str>,
     needs_restart: Option<&'static str>,
@@ -44,30 +43,30 @@ type SharedMockCluster = Arc<Mutex<MockAdminCluster>>;
 impl MockAdminCluster {
     /// The shell script for `--restart`. `moim` replaces `{name}` with the node's name, and is the script's `$PPID`.
     fn restart_script(&self) -> String {
-        let on_node = |node: Option<&str>, action: &str| {
-            format!("test {{name}} != '{}' || {{ {action}; }}", node.unwrap_or_default())
-        };
+        let unless_node = |node: Option<&str>| format!("test {{name}} != '{}'", node.unwrap_or_default());
+        let on_node = |node: Option<&str>, action: &str| format!("{} || {{ {action}; }}", unless_node(node));
         let interrupt_now =
             on_node(self.interrupt_during, &format!("kill -{} $PPID; exec sleep 30", self.interrupt_signal));
         let interrupt_later = on_node(self.interrupt_after, "sleep 0.5; kill -INT $PPID");
-        let in_background = ">&- 2>&- &";
-        let unless_failing = format!("test {{name}} != '{}'", self.failing_node.unwrap_or_default());
+        let interrupt_later_in_background = format!("{interrupt_later} >&- 2>&- &");
         let record_restart = format!("echo {{name}} >> {0}/order && touch {0}/{{name}}", self.directory.display());
-        format!("{interrupt_now}; {interrupt_later} {in_background} {unless_failing} && {record_restart}")
+        let restart_unless_failing = format!("{} && {record_restart}", unless_node(self.script_fails_on));
+        format!("{interrupt_now}; {interrupt_later_in_background} {restart_unless_failing}")
     }
 
     fn node_status(&self, name: &str) -> Value {
         let upgraded = self.upgraded.iter().any(|other| other == name);
         let restarted = upgraded || self.directory.join(name).exists();
         let drained = self.drained.iter().any(|other| other == name);
-        let away = restarted && self.lost_node == Some(name);
-        let ready = self.unready_node != Some(name) && (restarted || !drained);
+        let is_lost = restarted && self.lost_node == Some(name);
+        let draining = drained && !restarted;
+        let ready = self.unready_node != Some(name) && !draining;
         let role = if self.learner == Some(name) { "learner" } else { "voter" };
-        let incarnation = if restarted && !away { 2 } else { 1 };
+        let incarnation = if restarted && !is_lost { 2 } else { 1 };
         let max_level = if restarted { 3 } else { 2 };
         json!({
             "id": name, "name": name, "role": role, "leader": name == self.leader, "lag": 0, "version": "0.1.0",
-            "ready": if away { Value::Null } else { json!(ready) }, "why": ["sick"], "draining": drained && !restarted,
+            "ready": if is_lost { Value::Null } else { json!(ready) }, "why": ["sick"], "draining": draining,
             "sockets": if drained { 0 } else { 2 }, "incarnation": incarnation,
             "max_level": self.in_place.then_some(max_level),
             "upgraded": upgraded.then(|| json!({ "kept": 2, "closed": 0, "silence_ms": 7 })),
@@ -86,7 +85,7 @@ async fn mock_drain_route(
     Path(name): Path<String>,
 ) -> (StatusCode, Json<Value>) {
     let mut mock = mock.lock().await;
-    if mock.refuses_requests {
+    if mock.refuses_drains_and_upgrades {
         let error = json!({ "error": { "code": "drain_refused", "message": "node b is draining" } });
         return (StatusCode::CONFLICT, Json(error));
     }
@@ -100,7 +99,7 @@ async fn mock_upgrade_route(
 ) -> (StatusCode, Json<Value>) {
     let mut mock = mock.lock().await;
     let refused = |code, why| (StatusCode::CONFLICT, Json(json!({ "error": { "code": code, "message": why } })));
-    if mock.refuses_requests {
+    if mock.refuses_drains_and_upgrades {
         return refused("refused", "/bin/moim is not moim");
     }
     if mock.needs_restart == Some(&name) {
@@ -145,11 +144,11 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
     let mut mock = MockAdminCluster {
         leader: "a",
         directory: directory.path().to_path_buf(),
-        refuses_requests: false,
+        refuses_drains_and_upgrades: false,
         unready_node: None,
         interrupt_during: None,
         interrupt_signal: "INT",
-        failing_node: None,
+        script_fails_on: None,
         interrupt_after: None,
         learner: None,
         lost_node: None,
@@ -217,7 +216,7 @@ async fn each_node_is_drained_then_restarted_and_the_leader_is_last() {
 
 #[tokio::test]
 async fn failure_is_reported_as_json_with_the_steps_before_it() {
-    let run = run_rolling_restart(|mock| mock.failing_node = Some("c")).await;
+    let run = run_rolling_restart(|mock| mock.script_fails_on = Some("c")).await;
     let report: Value = serde_json::from_str(&run.stdout).expect("JSON");
     assert_eq!((&report["ok"], &report["error"]["exit_code"]), (&json!(false), &json!(1)));
     assert!(report["error"]["message"].as_str().expect("a message").starts_with("stopped at c"), "{report}");
@@ -253,7 +252,7 @@ async fn refused_upgrade_does_not_fall_back_to_a_restart() {
     let run = run_rolling_restart(|mock| {
         mock.in_place = true;
         mock.needs_restart = Some("c");
-        mock.refuses_requests = true;
+        mock.refuses_drains_and_upgrades = true;
     })
     .await;
     assert_eq!(run.code, Some(3));
@@ -271,7 +270,7 @@ async fn rolling_restart_does_not_start_if_a_node_is_not_ready() {
 
 #[tokio::test]
 async fn refused_drain_stops_the_rolling_restart_with_its_reason() {
-    let run = run_rolling_restart(|mock| mock.refuses_requests = true).await;
+    let run = run_rolling_restart(|mock| mock.refuses_drains_and_upgrades = true).await;
     assert_eq!(run.code, Some(3));
     assert!(run.stderr.contains("node b is draining"), "{}", run.stderr);
     assert!(run.restarted.is_empty());
@@ -292,7 +291,7 @@ async fn rolling_restart_stops_if_a_node_does_not_come_back() {
 
 #[tokio::test]
 async fn node_left_draining_is_reported_with_the_undrain_command() {
-    let run = run_rolling_restart(|mock| mock.failing_node = Some("c")).await;
+    let run = run_rolling_restart(|mock| mock.script_fails_on = Some("c")).await;
     assert_eq!(run.code, Some(1));
     assert_eq!((run.drained, run.restarted), (vec!["b".to_owned(), "c".to_owned()], vec!["b".to_owned()]));
     assert!(run.stderr.contains("stopped at c") && run.stderr.contains("c is still draining"), "{}", run.stderr);

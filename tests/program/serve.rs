@@ -164,11 +164,17 @@ fn serve_as_nobody(directory: &Path, data: &Path) -> Command {
     let template = moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
     let mut command = Command::new(binary);
     command.args(template.get_args()).args(["--peer", "127.0.0.1:0", "--data"]).arg(data).stdin(Stdio::null());
-    template.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
+    remove_env_as_in(&mut command, &template);
     if is_running_as_root(directory) {
         command.uid(NOBODY_UID).gid(NOBODY_UID);
     }
     command
+}
+
+fn remove_env_as_in(command: &mut Command, template: &Command) {
+    for (removed_variable, _) in template.get_envs() {
+        command.env_remove(removed_variable);
+    }
 }
 
 /// Infers this from the owner of a directory that the test has created.
@@ -290,18 +296,19 @@ fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
     let parent = tempfile::tempdir().expect("a directory");
     let data = parent.path().join("ada's node");
     // These commands are built first, because `serve_as_nobody` detects root by the owner of `parent`.
-    let [before_remedy, after_remedy] = [(); 2].map(|()| serve_as_nobody(parent.path(), &data));
+    let nobody_before_chown = serve_as_nobody(parent.path(), &data);
+    let nobody_after_chown = serve_as_nobody(parent.path(), &data);
     chown(parent.path(), Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     // The restored files belong to the other user.
     restore(&data);
     run_until_ready(serve_command(&data));
     run_until_ready(serve_command(&data));
 
-    let (code, error) = run_for_exit_code_and_stderr(before_remedy);
+    let (code, error) = run_for_exit_code_and_stderr(nobody_before_chown);
     assert_eq!(code, Some(3), "{error}");
-    let (_, remedy) = error.split_once("run as root: ").expect("a remedy");
-    assert!(Command::new("sh").args(["-c", remedy]).status().expect("sh runs").success());
-    run_until_ready(after_remedy);
+    let (_, chown_command) = error.split_once("run as root: ").expect("a suggested command");
+    assert!(Command::new("sh").args(["-c", chown_command]).status().expect("sh runs").success());
+    run_until_ready(nobody_after_chown);
 }
 
 #[test]
@@ -329,7 +336,7 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
     let limit_files_and_exec = "ulimit -n 600; ulimit -S -n 100; exec \"$0\" \"$@\"";
     command.args(["-c", limit_files_and_exec]).arg(template.get_program());
     command.args(template.get_args()).args(["--client", &client.to_string(), "--data"]).arg(data.path());
-    template.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
+    remove_env_as_in(&mut command, &template);
     let node = NodeProcessWithLog::spawn_from_command(command);
     let warning = node.wait_for_log("may have only 600 files open");
     assert!(warning.contains("allow 20512 for 20000 clients") && warning.contains("LimitNOFILE="), "{warning}");
@@ -346,9 +353,15 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
 
 #[test]
 fn unwritable_log_only_loses_its_lines() {
+    #[derive(Debug, PartialEq)]
+    enum Log {
+        FullDisk,
+        ClosedPipe,
+        UnreadPipe,
+    }
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
     for (case, stderr) in
-        [("full disk", Stdio::from(full)), ("closed pipe", Stdio::piped()), ("unread pipe", Stdio::piped())]
+        [(Log::FullDisk, Stdio::from(full)), (Log::ClosedPipe, Stdio::piped()), (Log::UnreadPipe, Stdio::piped())]
     {
         let data = tempfile::tempdir().expect("a directory");
         let client = ports::reserve_address();
@@ -356,7 +369,7 @@ fn unwritable_log_only_loses_its_lines() {
         command.args(["--log-filter", "trace", "--client", &client.to_string(), "--data"]).arg(data.path());
         let mut node = command.stderr(stderr).spawn().expect("the binary runs");
         let mut pipe = node.stderr.take();
-        if case == "closed pipe" {
+        if case == Log::ClosedPipe {
             drop(pipe.take());
         }
         let ready = || {
@@ -370,12 +383,12 @@ fn unwritable_log_only_loses_its_lines() {
         };
 
         // Together, these requests log more than a pipe can hold.
-        assert!(becomes_true_within(30, ready) && (0..200).all(|_| ready()), "{case}");
+        assert!(becomes_true_within(30, ready) && (0..200).all(|_| ready()), "{case:?}");
         send_signal(node.id(), Signal::HUP);
-        assert!(ready(), "{case}: SIGHUP ends nothing");
+        assert!(ready(), "{case:?}: SIGHUP ends nothing");
         send_signal(node.id(), Signal::TERM);
-        assert!(becomes_true_within(30, || node.try_wait().expect("it is ours").is_some()), "{case} ends");
-        assert_eq!(node.wait().expect("it has ended").code(), Some(0), "{case}");
+        assert!(becomes_true_within(30, || node.try_wait().expect("it is ours").is_some()), "{case:?} ends");
+        assert_eq!(node.wait().expect("it has ended").code(), Some(0), "{case:?}");
         drop(pipe);
     }
 }
@@ -395,14 +408,11 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
     );
     node.wait_for_log("ready for clients");
     std::fs::write(&new, "a".repeat(32)).expect("written");
-    // Without a signal, a node reloads the files every 10 seconds, and logs nothing if they are unchanged.
-    for text in [
-        "the cluster's secret has changed. This node uses the first of 2 secrets",
-        "SIGHUP: the cluster's secret is the same",
-    ] {
-        send_signal(node.process.id(), Signal::HUP);
-        node.wait_for_log(text);
-    }
+    send_signal(node.process.id(), Signal::HUP);
+    node.wait_for_log("the cluster's secret has changed. This node uses the first of 2 secrets");
+    // The reload every 10 seconds could have logged that too. Only a SIGHUP logs that nothing has changed.
+    send_signal(node.process.id(), Signal::HUP);
+    node.wait_for_log("SIGHUP: the cluster's secret is the same");
 }
 
 /// Checks the log lines that matter after an incident, and the messages to systemd.

@@ -77,7 +77,7 @@ fn few_files_refuse_a_client_permanently() {
 
 #[test]
 fn magic_strings_appear_only_in_their_workaround_module() {
-    for (signal, module) in [
+    for (magic_string, module) in [
         (r#"{{\"sid\":"#, "connect_reply"),
         (r#""\" ]""#, "recovery_offset"),
         (r#"= " ]""#, "preframed_events"),
@@ -85,9 +85,9 @@ fn magic_strings_appear_only_in_their_workaround_module() {
         (r"\u{7f}", "event_name_escapes"),
     ] {
         assert_eq!(
-            files_with_banned_patterns(&[signal], &[&format!("src/workarounds/{module}.rs")]),
+            files_with_banned_patterns(&[magic_string], &[&format!("src/workarounds/{module}.rs")]),
             [""; 0],
-            "{signal}"
+            "{magic_string}"
         );
     }
 }
@@ -107,9 +107,11 @@ fn feature_levels_are_compared_only_through_supports() {
     assert_eq!(files_with_banned_patterns(&[">= feature"], &allowed), [""; 0]);
     for root in ["src", "raft/src"] {
         for_each_source_file(Path::new(root), &mut |path, text| {
-            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-            let text = ALLOWED_LEVEL_COMPARISONS.iter().fold(text.to_owned(), |text, (code, _)| text.replace(code, ""));
-            let compares = compares_levels(&text);
+            let mut code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().to_owned();
+            for (allowed_comparison, _reason) in ALLOWED_LEVEL_COMPARISONS {
+                code = code.replace(allowed_comparison, "");
+            }
+            let compares = compares_levels(&code);
             let is_allowed = allowed.iter().any(|allowed| path.starts_with(allowed));
             assert!(!compares || is_allowed, "{}: write cluster_supports(level::FEATURE)", path.display());
         });

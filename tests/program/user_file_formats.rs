@@ -60,7 +60,7 @@ fn every_setting_accepts_its_file_in_each_form() {
     let key_pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate =
         CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key_pair, &issuer).unwrap().pem();
-    let public = key_pair.public_key_pem();
+    let public_key = key_pair.public_key_pem();
     let key = key_pair.serialize_pem();
     let secret = "5ec4e7".repeat(8) + "\n";
     let operator = format!("ada operate sha256:{}\n", "0a".repeat(32));
@@ -74,7 +74,7 @@ fn every_setting_accepts_its_file_in_each_form() {
         ("peer-tls.cert", &certificate, &PEM_FORMAT_VARIANTS),
         ("peer-tls.key", &key, &PEM_FORMAT_VARIANTS),
         ("peer-tls.ca", &authority, &PEM_FORMAT_VARIANTS),
-        ("jwt.keys", &public, &PEM_FORMAT_VARIANTS),
+        ("jwt.keys", &public_key, &PEM_FORMAT_VARIANTS),
         ("jwt.keys", &secret, &SECRET_FILE_VARIANTS),
         ("cluster-secret-file", &secret, &SECRET_FILE_VARIANTS),
         ("admin-tokens-file", &operator, &[]),
@@ -103,9 +103,10 @@ fn every_setting_accepts_its_file_in_each_form() {
             assert_eq!(check(), Ok(()), "{name} with {form}");
         }
         fs::write(path(name), "nothing of use").unwrap();
-        if name != "cluster-secret-file" {
+        let accepts_any_text = name == "cluster-secret-file";
+        if !accepts_any_text {
             let why = check().expect_err(name).to_string();
-            assert!(why.contains(path(name).to_str().unwrap()), "{why}");
+            assert!(why.contains(path(name).to_str().unwrap()), "the error names the file: {why}");
         }
         fs::write(path(name), clean).unwrap();
     }

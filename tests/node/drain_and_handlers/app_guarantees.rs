@@ -39,15 +39,17 @@ async fn a_disconnect_handler_returns_before_the_same_id_connects_on_any_node() 
         });
     };
     let nodes = TestCluster::start(3, |server| server.state(calls.clone()).on("/", connected)).await.expect("started");
-    let (first, auth) = connect_resumable_client(&nodes, 0, &json!({})).await;
+    // Each resume takes the session from a connection that is still open.
+    let (first, resume_auth) = connect_resumable_client(&nodes, 0, &json!({})).await;
     let mut connections = vec![first];
     for node in [0, 1, 2, 2, 0] {
-        let (ws, _) = connect_resumable_client(&nodes, node, &auth).await;
+        let (ws, _) = connect_resumable_client(&nodes, node, &resume_auth).await;
         connections.push(ws);
     }
+    let connection_count = connections.len();
     drop(connections);
     nodes.stop().await.expect("no failure");
-    assert_eq!(*calls.lock().expect("no panic"), ["connect", "disconnect"].repeat(6));
+    assert_eq!(*calls.lock().expect("no panic"), ["connect", "disconnect"].repeat(connection_count));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,20 +68,23 @@ async fn emit_to_a_chat_room_fails_and_suggests_send_to_room() {
     assert_eq!(wait_for_packet(&mut member, r#"42["poll""#).await, r#"42["poll",1,2]"#);
 
     let io = nodes.cluster(1).io().await.expect("it runs");
-    let why = io.to("lobby").emit("poll", &3).await.expect_err("it reaches nobody").to_string();
+    let why = io.to("lobby").emit("poll", &3).await.expect_err("only the chat room has a member").to_string();
     assert!(why.contains("send_to_room"), "{why}");
     io.to("empty").emit("poll", &4).await.expect("an empty room is not an error");
+
     let too_large_for_peers = "x".repeat(25 << 20);
     io.emit("poll", &too_large_for_peers).await.expect_err("it cannot reach the other node");
+
     emit_with_ack(&mut member, json!(["sit"])).await;
     io.to("lobby").emit("poll", &5).await.expect("a handler has put a socket there");
-    assert_eq!(wait_for_packet(&mut member, r#"42["poll""#).await, r#"42["poll",5]"#);
+    let next_poll = wait_for_packet(&mut member, r#"42["poll""#).await;
+    assert_eq!(next_poll, r#"42["poll",5]"#, "none of the earlier emits reached the member");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
     let (calls_tx, mut calls_rx) = mpsc::unbounded_channel();
-    let module = |name: &'static str| {
+    let handlers_named = |name: &'static str| {
         let calls_tx = calls_tx.clone();
         let record_call = move || std::future::ready(_ = calls_tx.send(name));
         let record_session_end = record_call.clone();
@@ -89,8 +94,10 @@ async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
             .on_session_end("/", move |_| record_session_end())
             .on_server_side("hello", move |(): ()| record_server_side())
     };
-    let nodes = TestCluster::start(2, |server| server.handlers(module("first")).handlers(module("second")));
-    let nodes = nodes.await.expect("started");
+    let nodes =
+        TestCluster::start(2, |server| server.handlers(handlers_named("first")).handlers(handlers_named("second")))
+            .await
+            .expect("started");
     let mut expect_both_calls =
         async || assert_eq!([calls_rx.recv().await, calls_rx.recv().await], [Some("first"), Some("second")]);
 
@@ -111,7 +118,7 @@ async fn rooms_joined_through_a_socketioxide_socket_are_recovered() {
     }
     let connected = async |socket: SocketRef| {
         socket.on("sit", async |socket: SocketRef, Data(room)| join_socket_to_room(&socket, room));
-        socket.on("sits", async |socket: SocketRef, ack: AckSender| {
+        socket.on("is_in_oak", async |socket: SocketRef, ack: AckSender| {
             _ = ack.send(&socket.rooms().contains(&"oak".into()))
         });
         socket.on_disconnect(async |socket: SocketRef| socket.leave_all());
@@ -120,12 +127,13 @@ async fn rooms_joined_through_a_socketioxide_socket_are_recovered() {
 
     let (mut ws, auth) = connect_resumable_client(&nodes, 0, &json!({})).await;
     send_packet(&mut ws, r#"42["sit","oak"]"#).await;
-    assert_eq!(emit_with_ack(&mut ws, json!(["sits"])).await, true);
+    assert_eq!(emit_with_ack(&mut ws, json!(["is_in_oak"])).await, true);
 
     drop(ws);
     nodes.stop_node(0).await.expect("no failure");
     let (mut resumed, _) = connect_resumable_client(&nodes, 1, &auth).await;
-    assert_eq!(emit_with_ack(&mut resumed, json!(["sits"])).await, true);
+    let is_in_oak = emit_with_ack(&mut resumed, json!(["is_in_oak"])).await;
+    assert_eq!(is_in_oak, true, "the room is recovered, despite `leave_all` in the disconnect handler");
 }
 
 #[tokio::test(flavor = "multi_thread")]

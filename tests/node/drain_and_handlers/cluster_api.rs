@@ -213,7 +213,8 @@ async fn handlers_and_other_code_share_rooms_and_users() {
     let mut bob = app.connect(2, "bob").await;
     assert_eq!(app.game(1).join("bob", "lobby").await, Ok(1));
 
-    assert_eq!(bob.sit("table").await, r#"43/game,1[[1,[{"online":true,"user":"bob"}]]]"#);
+    let ack = bob.sit("table").await;
+    assert_eq!(ack, r#"43/game,1[[1,[{"online":true,"user":"bob"}]]]"#, "the handler acks the count and the members");
     assert_eq!(app.game(2).rooms("bob"), ["lobby", "table"]);
     assert_eq!(app.game(2).leave("bob", "table").await, Ok(()));
     assert_eq!(app.game(2).leave("bob", "table").await, Ok(()), "leaving is idempotent");
@@ -255,7 +256,7 @@ async fn invalid_calls_fail_with_their_reason() {
 async fn server_side_emit_collects_a_response_from_each_other_node() {
     let mut app = GameCluster::started().await;
     let sums = app.cluster(0).server_side_emit::<usize>("add", &10).await.expect("sent");
-    assert_eq!(sums.answers, [("node1".to_owned(), 11), ("node2".to_owned(), 12)]);
+    assert_eq!(sums.answers, [("node1".to_owned(), 11), ("node2".to_owned(), 12)], "each node adds its index");
     assert!(sums.missing.is_empty());
 
     let wrong_type = app.cluster(0).server_side_emit::<usize>("add", "ten").await.expect("sent");
@@ -288,13 +289,13 @@ async fn another_node_handles_a_session_end_if_the_first_stops_meanwhile() {
     let ends = [app.next_session_end().await, app.next_session_end().await];
     let node_that_handled =
         |player: &Player| ends.iter().find(|end| end.session.id.as_str() == player.id).map(|end| end.node);
-    assert!(node_that_handled(&eve).is_some());
-    assert!(node_that_handled(&stuck).is_some_and(|node| node != stopping));
+    assert!(node_that_handled(&eve).is_some(), "an end during the shutdown is handled");
+    assert!(node_that_handled(&stuck).is_some_and(|node| node != stopping), "another node repeats the stuck call");
 
     app.game(survivor).publish("lobby", "one node is down").await.expect("sent");
     app.start(stopping);
     app.wait_until_ready(stopping).await;
-    assert_eq!(member_names(&app.game(stopping), "lobby"), [STUCK_USER]);
+    assert_eq!(member_names(&app.game(stopping), "lobby"), [STUCK_USER], "a membership outlives the session");
     drop((stuck, eve));
     app.stop_all().await;
     assert!(app.session_ends.try_recv().is_err(), "no end is handled again");

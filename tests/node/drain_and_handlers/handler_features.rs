@@ -54,12 +54,8 @@ fn team_handlers(gate: Arc<Semaphore>, total_calls: mpsc::UnboundedSender<u32>) 
         })
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() {
-    #[expect(clippy::disallowed_methods, reason = "a test")]
-    let gate = Arc::new(Semaphore::new(0));
-    let (total_calls_tx, mut total_calls) = mpsc::unbounded_channel();
-    let handlers = team_handlers(gate.clone(), total_calls_tx)
+fn with_refusing_middlewares(handlers: Handlers) -> Handlers {
+    handlers
         .middleware("/game", async |socket: SocketRef, event: Event| match event.name.as_str() {
             "team" if event.data::<(u32,)>().is_ok_and(|(n,)| n == UNLUCKY_NUMBER) => {
                 Err(format!("{} has bad luck", socket.user()))
@@ -67,10 +63,18 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
             _ => Ok(()),
         })
         .middleware("/game", async |_: SocketRef, event: Event| match event.data::<(u32,)>() {
-            Ok((UNLUCKY_NUMBER,)) => Err("this one comes too late"),
+            Ok((UNLUCKY_NUMBER,)) => Err("the second middleware refuses it too"),
             _ if event.name == "join" => Err("nobody joins"),
             _ => Ok(()),
-        });
+        })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() {
+    #[expect(clippy::disallowed_methods, reason = "a test")]
+    let gate = Arc::new(Semaphore::new(0));
+    let (total_calls_tx, mut total_calls) = mpsc::unbounded_channel();
+    let handlers = with_refusing_middlewares(team_handlers(gate.clone(), total_calls_tx));
 
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
@@ -86,11 +90,12 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     assert_eq!(
         emit_with_ack(&mut ws, "/game", json!(["join", "lobby"])).await,
         refused("nobody joins"),
-        "the chat's events too"
+        "middleware also sees the chat's events"
     );
     assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", 2])).await["count"], 1);
     send_packet(&mut ws, r#"42/game,["join","lobby"]"#).await;
-    assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("nobody joins"), "without an ack");
+    let error_event = wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await;
+    assert!(error_event.contains("nobody joins"), "without an ack id, the refusal arrives as an event");
 
     send_packet(&mut ws, "41/game,").await;
     let total = timeout(TEST_WAIT_TIMEOUT, total_calls.recv()).await.expect("called");
@@ -142,7 +147,8 @@ async fn chat_can_be_disabled_for_a_namespace() {
         TENANT_NAMESPACE_PATTERN,
         "where",
         async |socket: SocketRef, ack: AckSender| {
-            let rights = ["team-1", "news", "other"].map(|room| (socket.may_read(room), socket.may_write(room)));
+            let rights = ["team-1", "news", "other"]
+                .map(|room| (room, json!({ "read": socket.may_read(room), "write": socket.may_write(room) })));
             ack.send(&json!({ "ns": socket.ns(), "recovered": socket.recovered(), "rights": rights }))
                 .expect("connected");
         },
@@ -159,10 +165,14 @@ async fn chat_can_be_disabled_for_a_namespace() {
     let mut ws = node.open_websocket().await;
     let reply = connect_namespace(&mut ws, ns, r#"{"user":"ada"}"#).await;
     send_packet(&mut ws, &format!(r#"42{ns},7["where"]"#)).await;
-    let rights = json!([[true, true], [true, false], [false, false]]);
-    let first = json!([{ "ns": ns, "recovered": false, "rights": rights }]);
-    // The ack is the first packet: there is no `ready`.
-    assert_eq!(next_websocket_text(&mut ws).await.expect("an ack"), format!("43{ns},7{first}"));
+    let rights = json!([
+        ["team-1", { "read": true, "write": true }],
+        ["news", { "read": true, "write": false }],
+        ["other", { "read": false, "write": false }],
+    ]);
+    let ack_args = json!([{ "ns": ns, "recovered": false, "rights": rights }]);
+    let first_packet = next_websocket_text(&mut ws).await.expect("an ack");
+    assert_eq!(first_packet, format!("43{ns},7{ack_args}"), "no `ready` precedes the ack");
     for event in [json!(["join", "r"]), json!(["message", { "room": "r", "text": 1 }]), json!(["rooms"])] {
         assert_eq!(emit_with_ack(&mut ws, ns, event).await["error"]["code"], "unknown_event");
     }
@@ -170,7 +180,7 @@ async fn chat_can_be_disabled_for_a_namespace() {
     drop(ws);
     let mut ws = node.open_websocket().await;
     let again = connect_namespace(&mut ws, ns, &json!({ "user": "ada", "pid": reply["pid"] }).to_string()).await;
-    assert_eq!(again, reply);
+    assert_eq!(again, reply, "recovery works without the chat");
     assert_eq!(emit_with_ack(&mut ws, ns, json!(["where"])).await["recovered"], true);
     // The chat still works in other namespaces.
     connect_until_ready(&mut ws, "").await;
@@ -198,30 +208,30 @@ async fn stored_selection_of_a_dynamic_namespace_reaches_later_clients() {
     }
 }
 
+async fn ack_socket_ids(io: SocketIo, socket: SocketRef, ack: AckSender) {
+    let game = || io.of("/game").expect("it is served");
+    let ids = |sockets: Vec<SocketRef>| sockets.iter().map(|socket| socket.id).collect::<Vec<_>>();
+    let fetched = game().fetch_sockets().await.expect("fetched");
+    let local = game().get_socket(socket.id).expect("it is here");
+    let report = json!({
+        "of": ids(game().sockets()),
+        "nsps": ids(io.nsps().into_iter().flat_map(|ns| ns.sockets()).collect()),
+        "to": ids(socket.to("table").sockets()),
+        "within": ids(socket.volatile().within("table").sockets()),
+        "fetched": fetched.iter().map(|socket| socket.data().id).collect::<Vec<_>>(),
+        "own": [local.id],
+        "rooms": socket.rooms(),
+        "all rooms": game().rooms().await.expect("fetched"),
+        "debug": format!("{socket:?} {local:?} {:?} {:?}", game(), socket.volatile()),
+    });
+    let main_namespace_sockets = io.sockets().len();
+    ack.send(&(report, main_namespace_sockets)).expect("connected");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
-    let handlers = Handlers::default().on("/game", async |socket: SocketRef| socket.join("table")).event(
-        "/game",
-        "ids",
-        async |io: SocketIo, socket: SocketRef, ack: AckSender| {
-            let game = || io.of("/game").expect("it is served");
-            let ids = |sockets: Vec<SocketRef>| sockets.iter().map(|socket| socket.id).collect::<Vec<_>>();
-            let fetched = game().fetch_sockets().await.expect("fetched");
-            let local = game().get_socket(socket.id).expect("it is here");
-            let report = json!({
-                "of": ids(game().sockets()),
-                "nsps": ids(io.nsps().into_iter().flat_map(|ns| ns.sockets()).collect()),
-                "to": ids(socket.to("table").sockets()),
-                "within": ids(socket.volatile().within("table").sockets()),
-                "fetched": fetched.iter().map(|socket| socket.data().id).collect::<Vec<_>>(),
-                "own": [local.id],
-                "rooms": socket.rooms(),
-                "all rooms": game().rooms().await.expect("fetched"),
-                "debug": format!("{socket:?} {local:?} {:?} {:?}", game(), socket.volatile()),
-            });
-            ack.send(&(report, io.sockets().len())).expect("connected");
-        },
-    );
+    let join_table = async |socket: SocketRef| socket.join("table");
+    let handlers = Handlers::default().on("/game", join_table).event("/game", "ids", ack_socket_ids);
 
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut first_ws = node.open_websocket().await;
@@ -245,7 +255,7 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
     for name in ["of", "nsps", "within", "fetched"] {
         assert_eq!(sorted(name), both, "{name}");
     }
-    assert_eq!(sorted("to"), vec![first_sid]);
+    assert_eq!(sorted("to"), vec![first_sid], "`to` leaves out the sender");
     assert_eq!(sorted("own"), vec![second_sid.clone()]);
 
     let with_table = |ids: &[String]| {
@@ -253,12 +263,12 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
         rooms.sort();
         rooms
     };
-    assert_eq!(sorted("rooms"), with_table(std::slice::from_ref(&second_sid)));
+    assert_eq!(sorted("rooms"), with_table(std::slice::from_ref(&second_sid)), "a socket's id is also a room");
     assert_eq!(sorted("all rooms"), with_table(&both));
 
     let debug = report["debug"].as_str().expect("text");
     assert_eq!(debug.matches(&second_sid).count(), 2, "`socket` and `local` both print the client's id: {debug}");
-    assert!(!debug.contains("sid:"), "{debug}");
+    assert!(!debug.contains("sid:"), "no internal id is printed: {debug}");
     assert_eq!(main_namespace_sockets, 0, "`io` itself refers to `/`");
 }
 

@@ -36,14 +36,14 @@ async fn connect_namespace_and_wait(ws: &mut WebSocketStream<TcpStream>, ns: &st
 
 /// What a disconnect handler saw.
 #[derive(Debug, PartialEq)]
-struct Disconnect {
+struct ReportedDisconnect {
     sid: String,
     reason: DisconnectReason,
     in_table: bool,
     received: Vec<u32>,
 }
 
-fn disconnect_reporting_handlers() -> (Handlers, mpsc::UnboundedReceiver<Disconnect>) {
+fn disconnect_reporting_handlers() -> (Handlers, mpsc::UnboundedReceiver<ReportedDisconnect>) {
     let (disconnects_tx, disconnects) = mpsc::unbounded_channel();
     let handlers = Handlers::default().on_connect("/game", move |socket: SocketRef| {
         socket.join("table");
@@ -55,7 +55,7 @@ fn disconnect_reporting_handlers() -> (Handlers, mpsc::UnboundedReceiver<Disconn
         socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
             let in_table = socket.rooms().iter().any(|room| room == "table");
             let received = received.lock().expect("no panic").clone();
-            let disconnect = Disconnect { sid: socket.id.to_string(), reason, in_table, received };
+            let disconnect = ReportedDisconnect { sid: socket.id.to_string(), reason, in_table, received };
             disconnects_tx.send(disconnect).expect("the test listens");
         });
         std::future::ready(())
@@ -78,13 +78,14 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         let reply = connect_namespace_and_wait(&mut ws, "/game", "").await;
         send_packet(&mut ws, r#"42/game,["say",1]"#).await;
         send_packet(&mut ws, r#"42/game,["say",2]"#).await;
-        let (last_packet, reason) = match n % 2 {
-            0 => ("41/game,", DisconnectReason::ClientNSDisconnect),
-            _ => (r#"42/game,["kick"]"#, DisconnectReason::ServerNSDisconnect),
+        let (last_packet, reason) = if n % 2 == 0 {
+            ("41/game,", DisconnectReason::ClientNSDisconnect)
+        } else {
+            (r#"42/game,["kick"]"#, DisconnectReason::ServerNSDisconnect)
         };
         send_packet(&mut ws, last_packet).await;
         let sid = reply["sid"].as_str().expect("text").to_owned();
-        let expected = Disconnect { sid, reason, in_table: true, received: vec![1, 2] };
+        let expected = ReportedDisconnect { sid, reason, in_table: true, received: vec![1, 2] };
         assert_eq!(next_report(&mut disconnects).await, expected);
     }
 
@@ -101,7 +102,7 @@ async fn lost_connection_is_reported_while_its_session_waits_for_the_client() {
     let mut ws = node.connect_client().await;
     connect_namespace_and_wait(&mut ws, "/game", "").await;
     drop(ws);
-    let Disconnect { reason, in_table, .. } = next_report(&mut disconnects).await;
+    let ReportedDisconnect { reason, in_table, .. } = next_report(&mut disconnects).await;
     assert!(in_table && reason != DisconnectReason::ClientNSDisconnect, "{reason:?}");
     assert_eq!(list_sessions(&node, "/game").await.len(), 1);
 }
@@ -193,7 +194,9 @@ async fn handlers_see_the_same_socket_id_as_the_client() {
         socket.on("me", async |io: SocketIo, socket: SocketRef, ack: AckSender| {
             // `io` refers to `/`, so it does not know this socket.
             let selected = io.of("/game").expect("it is served").to(socket.id).sockets();
-            ack.send(&(selected == [socket.clone()], io.get_socket(socket.id).is_none())).expect("connected");
+            let id_selects_socket = selected == [socket.clone()];
+            let is_unknown_in_main_namespace = io.get_socket(socket.id).is_none();
+            ack.send(&(id_selects_socket, is_unknown_in_main_namespace)).expect("connected");
         });
         socket.on("whisper", async |io: SocketIo, socket: SocketRef, Data::<String>(to), ack: AckSender| {
             let game = io.of("/game").expect("it is served");
@@ -252,15 +255,18 @@ impl RecoveringClient {
     async fn reconnect(self, node: &NodeWithAppHandlers) -> Self {
         drop(self.ws);
         let offset = self.offset;
-        let back = Self::connect_to(node, self.ns, json!({ "user": "ada", "pid": self.pid, "offset": offset })).await;
-        Self { offset, ..back }
+        let auth = json!({ "user": "ada", "pid": self.pid, "offset": offset });
+        let reconnected = Self::connect_to(node, self.ns, auth).await;
+        Self { offset, ..reconnected }
     }
 
     /// Returns the next event's name and arguments.
     async fn next_event(&mut self) -> Value {
         let packet = loop {
             let packet = next_websocket_text(&mut self.ws).await.expect("it is still there");
-            if packet.starts_with("42") || packet.starts_with("45") {
+            let is_event = packet.starts_with("42");
+            let is_binary_event = packet.starts_with("45");
+            if is_event || is_binary_event {
                 break packet;
             }
         };
@@ -317,30 +323,18 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
     assert_eq!(ada.next_event().await, json!(["greeting", 1, "hello"]));
     assert_eq!(ada.next_event().await[0], "moim:offset");
     assert_eq!(ada.next_event().await, json!(["bare"]));
-    assert_eq!(ada.next_event().await[0], "moim:offset");
+    assert_eq!(ada.next_event().await[0], "moim:offset", "an event without arguments ends in its name");
     let mut ada = ada.reconnect(&node).await;
     assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true);
     send_message("second").await;
-    assert_eq!(ada.wait_for_event("message").await[1]["text"], "second", "and the first does not come again");
+    assert_eq!(ada.wait_for_event("message").await[1]["text"], "second", "the first message is not replayed");
 }
 
-/// Each event ends in a string, so it must be followed by `moim:offset`, or the client could not recover.
-#[tokio::test(flavor = "multi_thread")]
-async fn every_emit_method_keeps_arguments_and_recovery_intact() {
-    const EMIT_METHODS: [&str; 11] = [
-        "volatile",
-        "timeout",
-        "to",
-        "within",
-        "broadcast",
-        "io",
-        "io.to",
-        "io.of",
-        "volatile io.to",
-        "remote",
-        "file",
-    ];
-    let handlers = Handlers::default().on_connect("/", async |socket: SocketRef| {
+const EMIT_METHODS: [&str; 11] =
+    ["volatile", "timeout", "to", "within", "broadcast", "io", "io.to", "io.of", "volatile io.to", "remote", "file"];
+
+fn emitting_handlers() -> Handlers {
+    Handlers::default().on_connect("/", async |socket: SocketRef| {
         socket.join("table");
         socket.on("send", async |io: SocketIo, socket: SocketRef, Data::<String>(method)| {
             let ack_timeout = Duration::from_secs(5);
@@ -359,22 +353,28 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
                     let all = io.to(socket.id).fetch_sockets().await.expect("fetched");
                     all[0].emit("sent", &args).await.is_ok()
                 }
-                _ => socket.emit("sent", &(Bytes::from_static(b"x"), "name")).is_ok(),
+                "file" => socket.emit("sent", &(Bytes::from_static(b"x"), "name")).is_ok(),
+                _ => unreachable!("{method} is not in EMIT_METHODS"),
             };
             assert!(sent, "{method}");
         });
         socket.on("ask", async |socket: SocketRef| {
             // The previous connection's socket leaves its rooms only after its disconnect handler has run.
-            while socket.within("table").sockets().len() > 2 {
+            let client_count = 2;
+            while socket.within("table").sockets().len() > client_count {
                 tokio::task::yield_now().await;
             }
             let acks = socket.within("table").emit_with_ack::<_, u32>("asked", "you").await.expect("sent");
             let all: Vec<_> = acks.collect().await;
             socket.emit("answered", &all.len()).expect("connected");
         });
-    });
+    })
+}
 
-    let node = NodeWithAppHandlers::start(handlers).await;
+/// Each event ends in a string, so it must be followed by `moim:offset`, or the client could not recover.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_emit_method_keeps_arguments_and_recovery_intact() {
+    let node = NodeWithAppHandlers::start(emitting_handlers()).await;
     let mut other = node.connect_client().await;
     let mut ada = RecoveringClient::connect_to(&node, "/", json!({ "user": "ada" })).await;
     ada.wait_for_event("ready").await;
@@ -398,16 +398,20 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
         assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true, "{method}");
     }
 
+    assert_event_with_ack_needs_no_offset(&mut ada, &mut other).await;
+}
+
+async fn assert_event_with_ack_needs_no_offset(ada: &mut RecoveringClient, other: &mut WebSocketStream<TcpStream>) {
     send_packet(&mut ada.ws, r#"42["ask"]"#).await;
     let request = wait_for_packet(&mut ada.ws, "42").await;
-    let id = request
+    let ack_id = request
         .strip_prefix("42")
         .and_then(|rest| rest.strip_suffix(r#"["asked","you"]"#))
         .expect("no other arguments");
-    send_packet(&mut ada.ws, &format!("43{id}[7]")).await;
-    let request = wait_for_packet(&mut other, r#"421["#).await;
+    send_packet(&mut ada.ws, &format!("43{ack_id}[7]")).await;
+    let request = wait_for_packet(other, r#"421["#).await;
     assert_eq!(request, r#"421["asked","you"]"#);
-    send_packet(&mut other, "431[7]").await;
+    send_packet(other, "431[7]").await;
     assert_eq!(ada.next_event().await, json!(["answered", 2]), "no `moim:offset` follows an event with an ack");
 }
 

@@ -85,13 +85,13 @@ async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
         .expect("a response")
     };
 
-    let (status, open) = polling("GET", "EIO=4&transport=polling").await;
+    let (status, polling_open) = polling("GET", "EIO=4&transport=polling").await;
     assert_eq!(status, 200);
     let mut ws = websocket("EIO=4&transport=websocket").await.expect("upgraded");
-    let opens = [(open, vec!["websocket"]), (next_websocket_text(&mut ws).await.expect("open"), vec![])];
-    for (open, upgrades) in opens {
+    let websocket_open = next_websocket_text(&mut ws).await.expect("open");
+    for (open, upgrades) in [(polling_open, vec!["websocket"]), (websocket_open, vec![])] {
         let mut open: Value = serde_json::from_str(open.strip_prefix('0').expect("an open packet")).expect("JSON");
-        assert!(open["sid"].take().is_string());
+        assert!(open["sid"].take().is_string(), "the sid is random, so it is checked here and replaced by null");
         let wanted = serde_json::json!({
             "sid": null, "upgrades": upgrades, "pingInterval": 25_000, "pingTimeout": 20_000, "maxPayload": 1_000_000,
         });
@@ -112,7 +112,8 @@ async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
         }
     }
     for method in ["POST", "PUT"] {
-        assert_eq!(polling(method, "EIO=4&transport=polling").await.0, 400, "{method}");
+        let (status, _) = polling(method, "EIO=4&transport=polling").await;
+        assert_eq!(status, 400, "{method} does not open a session");
     }
 }
 
@@ -126,12 +127,14 @@ async fn client_stays_connected_while_it_responds_to_pings() {
     .await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/echo,").await;
+    let ping = Message::text("2");
+    let pong = "3";
     let mut pings = 0;
     while pings < 4 {
         let packet = ws.next().await.expect("open").expect("open");
-        if packet == Message::text("2") {
+        if packet == ping {
             pings += 1;
-            send_packet(&mut ws, "3").await;
+            send_packet(&mut ws, pong).await;
         }
     }
     send_packet(&mut ws, r#"42/echo,["message",1,"2",{}]"#).await;
@@ -171,11 +174,12 @@ async fn events_and_acks_come_back_as_they_were_sent() {
         send_packet(&mut ws, sent).await;
         assert_eq!(next_websocket_text(&mut ws).await.expect("a response"), response);
     }
-    let files = r#"{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
-    let back = assert_attachments_echoed(&mut ws, &format!(r#"452-/echo,["files",{files}"#)).await;
-    assert_eq!(back, format!(r#"452-/echo,["back",{files}"#));
-    let ack = assert_attachments_echoed(&mut ws, &format!(r#"452-/echo,789["files-ack",{files}"#)).await;
-    assert_eq!(ack, format!("462-/echo,789[{files}"));
+
+    let placeholders = r#"{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}"#;
+    let back = assert_attachments_echoed(&mut ws, &format!(r#"452-/echo,["files",{placeholders}]"#)).await;
+    assert_eq!(back, format!(r#"452-/echo,["back",{placeholders}]"#));
+    let ack = assert_attachments_echoed(&mut ws, &format!(r#"452-/echo,789["files-ack",{placeholders}]"#)).await;
+    assert_eq!(ack, format!("462-/echo,789[{placeholders}]"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,12 +229,13 @@ async fn events_of_one_post_are_handled_in_their_order() {
         "bBAUG",
         r#"42/echo,["message",2,"",{}]"#,
     ];
-    assert_eq!(request("POST", &path, &packets.join("\x1e")).await, "ok");
+    let packet_separator = "\x1e";
+    assert_eq!(request("POST", &path, &packets.join(packet_separator)).await, "ok");
     let mut seen = Vec::new();
     while seen.len() < packets.len() {
         let body = request("GET", &path, "").await;
         let is_echo = |packet: &&str| packet.contains("\"back\"") || packet.starts_with('b');
-        seen.extend(body.split('\x1e').filter(is_echo).map(str::to_owned));
+        seen.extend(body.split(packet_separator).filter(is_echo).map(str::to_owned));
     }
     let wanted = [
         r#"42/echo,["back",1,"",{}]"#,

@@ -18,8 +18,8 @@ pub fn adapter_test_handlers() -> Handlers {
         register_broadcast_handlers(&socket);
         register_targeting_handlers(&socket);
         register_ack_handlers(&socket);
-        register_socket_query_events(&socket);
-        register_remote_socket_ops(&socket);
+        register_all_sockets_handlers(&socket);
+        register_remote_socket_handlers(&socket);
     })
 }
 
@@ -107,7 +107,7 @@ fn register_ack_handlers(socket: &SocketRef) {
     });
 }
 
-fn register_socket_query_events(socket: &SocketRef) {
+fn register_all_sockets_handlers(socket: &SocketRef) {
     socket.on("fetch_sockets", async |io: SocketIo, ack: AckSender| {
         let sockets = namespace_operators(&io).broadcast().fetch_sockets().await.unwrap();
         let sids: Vec<Sid> = sockets.into_iter().map(|socket| socket.into_data().id).collect();
@@ -141,7 +141,7 @@ async fn fetch_remote_socket(io: &SocketIo, id: Sid) -> PeerRemoteSocket {
     sockets.remove(0)
 }
 
-fn register_remote_socket_ops(socket: &SocketRef) {
+fn register_remote_socket_handlers(socket: &SocketRef) {
     socket.on("emit_from_remote_sock", async |io: SocketIo, me: SocketRef, Data::<Sid>(id), ack: AckSender| {
         fetch_remote_socket(&io, id).await.emit("emit", &greeting_text(&me)).await.unwrap();
         ack.send(&()).unwrap();

@@ -182,7 +182,8 @@ impl TestClientSharedState {
                             ids = assigned;
                         }
                         self.handle_packet(&text, &ids.sid);
-                        if text.contains("[\"ready\"") && let Some(sender) = ready_sender.take() {
+                        let is_ready_event = text.contains("[\"ready\"");
+                        if is_ready_event && let Some(sender) = ready_sender.take() {
                             sender.send(ids.clone()).ok();
                         }
                     }
@@ -207,9 +208,11 @@ impl TestClientSharedState {
 
     fn handle_packet(&self, text: &str, own_sid: &str) {
         let is_ping = text == "2";
+        let is_disconnect = text == format!("41{ADAPTER_NAMESPACE},");
         if is_ping {
-            self.send_queue.send(Message::text("3")).ok();
-        } else if text == format!("41{ADAPTER_NAMESPACE},") {
+            let pong = Message::text("3");
+            self.send_queue.send(pong).ok();
+        } else if is_disconnect {
             self.disconnected.store(true, SeqCst);
         } else if let Some(Packet { kind, ack_id, args }) = parse_socketio_packet(text) {
             match kind {
@@ -256,7 +259,7 @@ fn parse_socketio_packet(text: &str) -> Option<Packet> {
     let packet = text.strip_prefix('4')?;
     let kind = packet.chars().next()?;
     let (_, rest) = packet[1..].split_once(&format!("{ADAPTER_NAMESPACE},"))?;
-    let args = rest.trim_start_matches(|c: char| c.is_ascii_digit());
-    let ack_id = &rest[..rest.len() - args.len()];
+    let ack_id_len = rest.bytes().take_while(u8::is_ascii_digit).count();
+    let (ack_id, args) = rest.split_at(ack_id_len);
     Some(Packet { kind, ack_id: ack_id.parse().ok(), args: serde_json::from_str(args).ok()? })
 }
