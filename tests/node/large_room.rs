@@ -85,7 +85,6 @@ async fn open_store(data: &Path, port: TcpListener) -> (Store, tokio::task::Join
     (store, player)
 }
 
-/// Fills the room and returns the effects of each join.
 async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
     let (store, player) = open_store(data, port).await;
     let ns = Namespace::new("/").unwrap();
@@ -116,7 +115,6 @@ async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effec
 struct ChatTestClient {
     ws: WebSocketStream<MaybeTlsStream<TcpStream>>,
     last_ack_id: u64,
-    /// All events received so far.
     events: Vec<Value>,
 }
 
@@ -174,6 +172,7 @@ impl ChatTestClient {
 }
 
 /// Up to the presence limit, a join is announced to the room (`Entry`). Beyond it, only the user is told (`User`).
+/// One join also turns off read receipts, which large rooms do not have.
 fn assert_join_effects_are_bounded(effects_per_join: &[Vec<Effect>]) {
     let presence_limit = Limits::default().presence_limit;
     let first_without_receipts = moim_raft::access::RECEIPT_MEMBERS_MAX + 1;

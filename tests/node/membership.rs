@@ -41,7 +41,6 @@ struct MembershipTestCluster {
 }
 
 impl MembershipTestCluster {
-    /// Starts three voters and waits until they are ready.
     async fn start() -> Self {
         let addresses = reserve_addresses(9);
         let peers = addresses.iter().step_by(3).map(SocketAddr::to_string).collect();
@@ -83,7 +82,6 @@ impl MembershipTestCluster {
         body
     }
 
-    /// Polls `/v1/nodes` of `node` until the response satisfies `holds`.
     async fn wait_for_node_list(&self, node: usize, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let seen = async {
             loop {
@@ -106,7 +104,6 @@ impl MembershipTestCluster {
         self.nodes.iter().position(|node| leader == node.name.as_str()).expect("it is one of them")
     }
 
-    /// Runs `moim node …` against `node`.
     async fn run_node_command(&self, node: usize, args: &[&str]) -> CliOutput {
         self.run_cli_command(node, &[&["node"], args].concat()).await
     }
@@ -183,6 +180,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     cluster.add_node("node4", &node4_addresses, None);
     cluster.wait_ready(NODE4_INDEX).await;
     let leader = cluster.leader().await;
+    // API requests go to one follower, and CLI commands to the other.
     let api_node = (leader + 1) % 3;
     let cli_node = (leader + 2) % 3;
     assert_node4_is_reported_as_learner(&cluster, api_node, cli_node).await;
@@ -210,7 +208,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
         "{nodes}"
     );
 
-    // Ask the new leader to remove itself. Afterwards it no longer knows the voters.
+    // Ask the new leader to remove itself. The output must count the voters, although that node no longer knows them.
     let leader = cluster.leader().await;
     let CliOutput { code, out, error } =
         cluster.run_node_command(leader, &["remove", &cluster.nodes[leader].name]).await;

@@ -72,6 +72,7 @@ impl MetricsScrape {
     }
 }
 
+/// A gap is the time from losing a connection to resuming its session.
 #[derive(Debug, PartialEq)]
 struct SessionGaps {
     count: f64,

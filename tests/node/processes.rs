@@ -81,7 +81,6 @@ impl ChildProcessCluster {
         self.wait_ready().await;
     }
 
-    /// Connects clients to the nodes, round-robin.
     pub async fn connect_clients(&self, count: usize) -> Vec<SocketIoTestClient> {
         let mut clients = Vec::new();
         for n in 0..count {

@@ -202,6 +202,7 @@ async fn compare_with_reference_log(seed: u64) {
             let mut ids = state.entries.iter().map(|(id, _)| *id);
             ids.find(|(_, index)| *index == wanted).or(state.purged)
         };
+        // Draw an operation. A draw whose guard fails becomes an append.
         match rng.below(12) {
             0 => {
                 term += 1;

@@ -1,4 +1,6 @@
 //! Tests the `moim` binary as an operator uses it: exit codes, and errors that say what to do next.
+//!
+//! Exit code 1 is a failure that may be transient, 2 an invalid flag or setting, and 3 a refusal of something unsafe.
 
 use std::{
     fs::File,
@@ -339,7 +341,6 @@ fn rolling_restart_requires_a_method_and_shows_examples() {
     assert!(code == Some(1) && error.contains("--restart has no {name}"), "{error}");
 }
 
-/// A running `moim dev` cluster, which is stopped when dropped.
 struct DevClusterFixture {
     process: Child,
     port: u16,
@@ -389,7 +390,6 @@ impl Drop for DevClusterFixture {
     }
 }
 
-/// Returns true if the process is gone or a zombie.
 fn has_process_exited(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let after_name = stat.rsplit(')').next().unwrap_or_default();

@@ -1,5 +1,7 @@
 //! Tests what an operator sees when a node's disk fills up or fails. The tests mount a small tmpfs, and use `strace` to
 //! inject failures.
+//!
+//! By default, a node warns when its disk is 80 % full, and turns unready at 90 %.
 
 use std::{
     fs::{self, OpenOptions},
@@ -17,7 +19,6 @@ use crate::harness::{TEST_WAIT_TIMEOUT, binary::becomes_true_within, ports};
 
 const OVERFULL_PERCENT: u64 = 200;
 
-/// A 16 MiB tmpfs that is unmounted when dropped.
 struct SmallTmpfsDisk(TempDir);
 
 impl SmallTmpfsDisk {
@@ -224,7 +225,6 @@ fn a_failed_sync_ends_the_node_with_a_line_that_says_what_to_do() {
     let status = wait_for_exit_or_kill(&mut child);
     let why = read_stderr(&mut child);
     assert_eq!(status.code(), Some(1), "{why}");
-    // The error appears twice: in the log, and as the final message.
     let lines: Vec<&str> = why.lines().collect();
     let [logged, last] = lines[..] else { panic!("{} lines: {why}", lines.len()) };
     assert!(logged.contains("ERROR moim_raft") && last.starts_with("moim: "), "logged, then printed at exit: {why}");

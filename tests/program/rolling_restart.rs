@@ -116,7 +116,7 @@ struct SessionGapsQueryParams {
     after: usize,
 }
 
-/// Reports two client gaps, of 100 ms and n seconds, for the nth drain.
+/// For the nth drain, reports that two clients were disconnected for 100 ms and n seconds. The position counts drains.
 async fn mock_session_gaps_route(
     State(mock): State<SharedMockCluster>,
     Query(SessionGapsQueryParams { after }): Query<SessionGapsQueryParams>,

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// This exit code tells a supervisor to keep restarting the node until the error goes away.
+/// Exit code 1 tells a supervisor to keep restarting the node until the error goes away.
 #[test]
 fn serve_exits_1_on_transient_errors() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -53,7 +53,7 @@ fn serve_exits_1_on_transient_errors() {
     }
 }
 
-/// This exit code tells a supervisor that retrying will not help. A wrong flag has a different one.
+/// Exit code 3 tells a supervisor that retrying will not help.
 #[test]
 fn serve_exits_3_on_a_data_directory_that_it_must_not_use() {
     for (file, why) in [("identity", "cannot be used"), ("letter", "it contains letter")] {
@@ -86,7 +86,6 @@ impl NodeProcessWithLog {
         Self { process, log }
     }
 
-    /// Waits for the next log line that contains `what`.
     fn wait_for_log(&self, what: &str) -> String {
         let mut lines = std::iter::from_fn(|| self.log.recv_timeout(TEST_WAIT_TIMEOUT).ok());
         lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("it did not log {what:?}"))
@@ -116,6 +115,7 @@ fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
     let node_b = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b"]);
     node_b.wait_for_log("forming the cluster");
     node_b.stop();
+    // A *marker* is a file next to the data directory that names the node's cluster.
     let markers = [&a, &b].map(|data| std::fs::read_to_string(data.with_extension("cluster")).expect("a marker"));
     let [cluster_a, cluster_b] = markers.each_ref().map(|text| text.lines().next().expect("an id"));
 
@@ -149,15 +149,14 @@ fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
     leader.stop();
 }
 
-/// A user who owns no files here.
 const NOBODY_UID: u32 = 65534;
 
-/// Returns `moim serve` on `data`, run as an unprivileged user.
+/// Returns `moim serve` on `data`, run as an unprivileged user from a copy of the binary in `directory`.
 fn serve_as_nobody(directory: &Path, data: &Path) -> Command {
     let binary = directory.join("binary");
     if !binary.exists() {
-        // Copy the binary, because this user may not be able to read the build directory. Use `cp`, because a file that
-        // this process wrote could still be open in another test's child, and would then fail to execute.
+        // That user may not be able to read the build directory. Use `cp`, because a file that this process wrote could
+        // still be open in another test's child, and would then fail to execute.
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_moim")).arg(&binary).status();
         assert!(copied.expect("cp runs").success());
     }
@@ -290,6 +289,7 @@ fn root_does_not_take_over_the_node_of_another_user() {
     run_until_ready(serve_as_nobody(parent.path(), &data));
 }
 
+/// Afterwards the other user cannot start the node, until root runs the `chown` command that the error suggests.
 #[test]
 #[ignore = "needs root"]
 fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
@@ -301,6 +301,7 @@ fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
     chown(parent.path(), Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     // The restored files belong to the other user.
     restore(&data);
+    // Root starts twice, because only a node that has run is checked for its owner.
     run_until_ready(serve_command(&data));
     run_until_ready(serve_command(&data));
 
@@ -415,7 +416,6 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
     node.wait_for_log("SIGHUP: the cluster's secret is the same");
 }
 
-/// Checks the log lines that matter after an incident, and the messages to systemd.
 #[test]
 fn node_logs_its_status_and_notifies_systemd() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -52,6 +52,7 @@ async fn a_disconnect_handler_returns_before_the_same_id_connects_on_any_node() 
     assert_eq!(*calls.lock().expect("no panic"), ["connect", "disconnect"].repeat(connection_count));
 }
 
+/// The chat's `join` event and a handler's `socket.join` fill separate rooms, and `emit` reaches only the latter.
 #[tokio::test(flavor = "multi_thread")]
 async fn emit_to_a_chat_room_fails_and_suggests_send_to_room() {
     let sit = async |socket: SocketRef, ack: AckSender| {

@@ -13,7 +13,6 @@ const NODES: usize = 3;
 /// The first `on_session_end` call for this user never returns.
 const STUCK_USER: &str = "stuck";
 
-/// A call of the `on_session_end` handler.
 struct HandledEnd {
     node: usize,
     session: SessionEnd,
@@ -40,7 +39,7 @@ fn game_handlers(node: usize, ends: mpsc::UnboundedSender<HandledEnd>, has_got_s
         })
 }
 
-/// Three in-process nodes with the handlers above. Methods take a node's index.
+/// Three in-process nodes that run `game_handlers`. Methods take a node's index.
 struct GameCluster {
     configs: Vec<Config>,
     handlers: Vec<Handlers>,
@@ -131,14 +130,12 @@ impl GameCluster {
     }
 }
 
-/// A client of the `/game` namespace.
 struct Player {
     ws: WebSocketStream<TcpStream>,
     id: String,
 }
 
 impl Player {
-    /// Emits `sit`, and returns the ack's packet.
     async fn sit(&mut self, table: &str) -> String {
         send_packet(&mut self.ws, &format!(r#"42/game,1["sit","{table}"]"#)).await;
         wait_for_packet(&mut self.ws, "43/game,1").await
@@ -305,6 +302,7 @@ async fn another_node_handles_a_session_end_if_the_first_stops_meanwhile() {
 async fn sessions_that_do_not_return_after_a_full_restart_expire_once() {
     let mut app = GameCluster::started().await;
     let players = [app.connect(0, "ada").await, app.connect(1, "ada").await, app.connect(2, "bob").await];
+    // Keeping only the ids drops the connections, without a DISCONNECT.
     let mut lost_ids = players.map(|player| player.id);
     app.stop_all().await;
     for config in &mut app.configs {

@@ -101,7 +101,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     let total = timeout(TEST_WAIT_TIMEOUT, total_calls.recv()).await.expect("called");
     assert_eq!(total, Some(2), "the refused event did not reach its handler");
 
-    // A client whose `auth` the handler cannot parse gets an error event.
+    // A client whose `auth` the handler cannot parse gets an error event, and is disconnected.
     connect_namespace(&mut ws, "/game", r#"{"user":"eve"}"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("missing field `team`"));
     wait_for_packet(&mut ws, "41/game,").await;
@@ -186,6 +186,7 @@ async fn chat_can_be_disabled_for_a_namespace() {
     connect_until_ready(&mut ws, "").await;
 }
 
+/// A selection, such as `io.of(…)`, may be stored while its namespace has no client.
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_selection_of_a_dynamic_namespace_reaches_later_clients() {
     let (selections_tx, mut selections_rx) = mpsc::unbounded_channel();

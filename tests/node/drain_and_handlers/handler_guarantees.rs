@@ -16,7 +16,6 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::*;
 
-/// Lists a namespace's sessions through the admin port.
 pub async fn list_sessions(node: &NodeWithAppHandlers, ns: &str) -> Vec<Value> {
     let path = format!("/v1/sids?ns={ns}&consistency=linearizable");
     let (status, body) =
@@ -26,7 +25,7 @@ pub async fn list_sessions(node: &NodeWithAppHandlers, ns: &str) -> Vec<Value> {
     body["sids"].as_array().expect("a list").clone()
 }
 
-/// Connects to a namespace, waits for `ready`, and returns the CONNECT reply.
+/// Returns the CONNECT reply once `ready` has arrived.
 async fn connect_namespace_and_wait(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
     send_packet(ws, &format!("40{ns},{auth}")).await;
     let reply = wait_for_packet(ws, &format!("40{ns},")).await;
@@ -34,7 +33,6 @@ async fn connect_namespace_and_wait(ws: &mut WebSocketStream<TcpStream>, ns: &st
     serde_json::from_str(&reply["40,".len() + ns.len()..]).expect("JSON")
 }
 
-/// What a disconnect handler saw.
 #[derive(Debug, PartialEq)]
 struct ReportedDisconnect {
     sid: String,
@@ -192,7 +190,6 @@ async fn handlers_see_the_same_socket_id_as_the_client() {
         socket.emit("you", &json!({ "id": socket.id })).expect("connected");
         socket.join(socket.id.to_string());
         socket.on("me", async |io: SocketIo, socket: SocketRef, ack: AckSender| {
-            // `io` refers to `/`, so it does not know this socket.
             let selected = io.of("/game").expect("it is served").to(socket.id).sockets();
             let id_selects_socket = selected == [socket.clone()];
             let is_unknown_in_main_namespace = io.get_socket(socket.id).is_none();

@@ -1,5 +1,7 @@
 //! Runs the checks of the Engine.IO and Socket.IO protocol test suites against a server with application handlers.
 //! `tests/edge` covers the rest: refusals, closes and upgrades in long-polling.
+//!
+//! `452-` and `462-` begin an event and an ack with two attachments.
 
 use axum::body::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -221,7 +223,7 @@ async fn events_of_one_post_are_handled_in_their_order() {
     let path = format!("/socket.io/?EIO=4&transport=polling&sid={}", open["sid"].as_str().expect("text"));
     assert_eq!(request("POST", &path, "40/echo,").await, "ok");
     while !request("GET", &path, "").await.contains("\"ready\"") {}
-    // Two events with two base64 attachments between them.
+    // Three events. The second has two attachments, each of which is `b` followed by base64.
     let packets = [
         r#"42/echo,["message",1,"",{}]"#,
         r#"452-/echo,["files",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#,

@@ -138,7 +138,6 @@ impl SocketIoTestClient {
         self.shared.disconnected.load(SeqCst)
     }
 
-    /// Takes all events of this name that have arrived so far.
     pub fn take_events(&self, name: &str) -> Vec<Value> {
         let mut events = self.shared.events.lock().unwrap();
         let (taken, rest) = std::mem::take(&mut *events).into_iter().partition(|(event, _)| event == name);
@@ -200,7 +199,6 @@ impl TestClientSharedState {
         self.changed.notify_waiters();
     }
 
-    /// Reads the next message, waiting first while reading is paused.
     async fn next_message<S: futures_util::Stream + Unpin>(&self, stream: &mut S) -> Option<S::Item> {
         self.paused.subscribe().wait_for(|paused| !paused).await.ok()?;
         stream.next().await
