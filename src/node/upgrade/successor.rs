@@ -98,7 +98,7 @@ fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
         return status.refused;
     }
     // The cluster's level may rise once this version has started, leaving the predecessor unable to open the data.
-    let knows_higher_level = inheritance.record.former_max_level.is_none_or(|former| former < level::KNOWN.max);
+    let knows_higher_level = inheritance.record.former_max_level < Some(level::KNOWN.max);
     let may_raise_level = status.started && knows_higher_level;
     if may_raise_level || !inheritance.changed_settings(node).has_changes {
         return None;
