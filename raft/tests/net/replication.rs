@@ -9,12 +9,18 @@ use moim_raft::{
     disk::identity::{ClusterBinding, Identity},
     error::{Error, Result},
     net::{
-        CallRequest, CallResponse, LeaderContact, LocalNode, PeerApp, PeerClientFactory, RaftConsensus, RemoteNode,
-        Secret, serve,
+        CallRequest, CallResponse, Consensus, LeaderContact, LocalNode, PeerApp, PeerClientFactory, RaftConsensus,
+        RemoteNode, Secret, SnapshotFile, serve,
     },
-    raft::{EncodedBatch, NodeId, Peer, TypeConfig},
+    raft::{EncodedBatch, NodeId, Peer, SnapshotMeta, TypeConfig, Vote},
 };
-use openraft::{Config, Raft, SnapshotPolicy, async_runtime::WatchReceiver};
+use openraft::{
+    Config, Raft, SnapshotPolicy,
+    async_runtime::WatchReceiver,
+    raft::{
+        AppendEntriesRequest, AppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+};
 use tempfile::TempDir;
 use tokio::{
     net::TcpListener,
@@ -37,6 +43,43 @@ impl PeerApp for NoopPeerApp {
 
     fn bus(&self, _: NodeId, _: Bytes) -> BoxFuture<'_, ()> {
         Box::pin(async {})
+    }
+}
+
+/// Serves openraft, but like a real node without its leader lease. The lease would refuse a successor whose vote
+/// request arrives before the old leader's notice of the transfer.
+struct LeaselessConsensus {
+    raft: Raft<TypeConfig, InMemoryStateMachine>,
+    inner: RaftConsensus<InMemoryStateMachine>,
+}
+
+impl Consensus for LeaselessConsensus {
+    fn vote(&self, mut rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
+        rpc.leadership_transfer_from = Some(self.raft.metrics().borrow_watched().vote);
+        self.inner.vote(rpc)
+    }
+
+    fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
+        self.inner.pre_vote(rpc)
+    }
+
+    fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>> {
+        self.inner.append(rpc)
+    }
+
+    fn transfer(
+        &self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+    ) -> BoxFuture<'_, Result<TransferLeaderResponse<TypeConfig>>> {
+        self.inner.transfer(rpc)
+    }
+
+    fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>> {
+        self.inner.install(vote, meta, file)
+    }
+
+    fn initialized(&self) -> BoxFuture<'_, Result<bool>> {
+        self.inner.initialized()
     }
 }
 
@@ -72,7 +115,8 @@ async fn start_in_memory_raft(temp: &TempDir, name: &str) -> InMemoryRaftNode {
     let leader_contact = LeaderContact::default();
     let stop = CancellationToken::new();
     // The closure is the snapshot check, which accepts any file.
-    let consensus = Arc::new(RaftConsensus::new(raft.clone(), leader_contact.clone(), |_, _| Ok(())));
+    let inner = RaftConsensus::new(raft.clone(), leader_contact.clone(), |_, _| Ok(()));
+    let consensus = Arc::new(LeaselessConsensus { raft: raft.clone(), inner });
     let mut tasks = JoinSet::new();
     tasks.spawn(serve(listener, Arc::clone(&local), consensus, Arc::new(NoopPeerApp), stop.clone()));
     InMemoryRaftNode { id: local.node(), peer, raft, machine, leader_contact, stop, _tasks: tasks }
