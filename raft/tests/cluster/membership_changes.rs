@@ -148,7 +148,9 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
         let why = c.store(lost).status().learner;
         assert!(why.contains(&format!("n{lost}")) && why.contains(&old.to_string()), "{why}");
         c.wait_for_voters([c.store(lost).node(), c.store(survivor).node(), c.store((lost + 2) % 3).node()]).await;
-        assert!(wiped_at.elapsed() >= NODE_REPLACE_DELAY, "replaced after {:?}", wiped_at.elapsed());
+        // The leader counts from the old id's last response, which came shortly before the wipe.
+        let earliest = NODE_REPLACE_DELAY - Duration::from_secs(1);
+        assert!(wiped_at.elapsed() >= earliest, "replaced after {:?}", wiped_at.elapsed());
         for node in c.running_nodes() {
             wait_until(|| node.store.read(|state| state.is_removed(old))).await;
         }
