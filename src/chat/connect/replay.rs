@@ -43,8 +43,8 @@ impl Chat {
             *readable_cache.entry(room.clone()).or_insert_with(is_allowed)
         };
 
-        // Notices carry no offset, so they are added first. The stable sort below then keeps each one ahead of an event
-        // at the same position, whose offset would otherwise move the client past a notice that it has not received.
+        // Notices go first, because some of them carry no offset. The stable sort below keeps each one ahead of an
+        // event at the same position, whose offset would otherwise move the client past a notice it has not received.
         let mut events: Vec<(Position, EventEncodings)> = Vec::new();
         for (at, room, notice) in notices.members.iter().filter(|(_, room, _)| may_read(room)) {
             events.push((*at, self.encode_member_notice(room, *at, notice)));
