@@ -56,8 +56,8 @@ pub struct ExportOptions {
     replace: bool,
 }
 
-/// True if the export came from this cluster, or from a state that it was later restored from. Its bans and blocks may
-/// then be outdated. A bad header or outdated nodes give `false` here, and are reported later.
+/// True if the export came from this cluster, or the cluster was restored from the exported state or a later one. Its
+/// bans and blocks may then be outdated. A bad header or outdated nodes give `false` here, and are reported later.
 pub async fn is_earlier_state_of_cluster(admin: &mut AdminClient, header_json: &str) -> Result<bool, CliError> {
     let Ok(header) = read_header(header_json) else { return Ok(false) };
     if admin.cluster_status().await?.cluster == Some(header.cluster) {
