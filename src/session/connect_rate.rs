@@ -42,7 +42,7 @@ impl ConnectLimiter {
     }
 }
 
-/// Counts those that are waiting or in progress.
+/// Counts both the CONNECTs that are waiting and those in progress.
 const UNSERVED_CONNECTS_MAX: usize = 64;
 
 /// Rate-limits CONNECTs to namespaces that this node does not serve, because each triggers a query to the other nodes.

@@ -183,7 +183,7 @@ impl Router {
     }
 
     /// Sends a client's ack to the worker that wants it. The ack bypasses the client's inbox (see `clients`), because
-    /// a stopping worker gets nothing from the inbox but still waits for its acks.
+    /// the inbox is held during a move, while the stopping worker still waits for its acks.
     pub fn receive_ack(&mut self, socket: SocketId, ack_id: i64, payload: &Payload) {
         let Some(Socket { client, acks, .. }) = self.tables.sockets.get_mut(socket) else { return };
         let Some(AckRoute { worker, id, is_broadcast }) = acks.remove(&ack_id) else { return };
