@@ -311,8 +311,10 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       }
       isQueryOutdated = true;
     }
-    const read = entry?.read ?? "";
-    if (!entry?.last || entry.only || read >= entry.last.id || read >= (marks.get(room)?.id ?? "")) marks.delete(room);
+    const mark = marks.get(room);
+    // The server moves a mark back to the newest message if the marked one was deleted.
+    if (mark && entry?.last && mark.id > entry.last.id) mark.id = entry.last.id;
+    if (!entry?.last || entry.only || (entry.read ?? "") >= (mark?.id ?? "")) marks.delete(room);
   }
 
   /** @type {(room: string, change: (entry: RoomDetails) => Partial<RoomDetails> | false) => void} */

@@ -196,6 +196,26 @@ test(
         );
       });
 
+      await step("a queued read mark moves back if its message is deleted, as it does on the server", async () => {
+        const room = unique("room");
+        const [writer, reader] = [await device(node.url, [room]), await device(node.url, [room])];
+        const kept = await writer.ok("message", { room, text: "kept" });
+        const deleted = await writer.ok("message", { room, text: "deleted" });
+        await reader.next("message", ({ id }) => id === deleted.id);
+        await away(reader, async () => {
+          reader.store.markRead(room);
+          await writer.ok("delete", { room, id: deleted.id });
+          // The node pauses after it has stored a mark, so the next message overtakes the reader's.
+          await writer.ok("read", { room, id: kept.id });
+          await writer.next("moim:read");
+        });
+        const later = await writer.ok("message", { room, text: "later" });
+        await Promise.all([reader.next("moim:read"), reader.next("message", ({ id }) => id === later.id)]);
+        await settled(reader.store);
+        const [{ read, unread }] = reader.store.getSnapshot().rooms;
+        assert.deepEqual([read, unread], [kept.id, 1]);
+      });
+
       await step("a queued message that the history has already is not sent again", async () => {
         const room = unique("room");
         const ada = await device(node.url, [room]);
