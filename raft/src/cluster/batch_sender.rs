@@ -141,7 +141,7 @@ impl BatchSender {
         };
         window.remove_applied(progress.borrow().sequence);
         let mut attempts: FuturesOrdered<_> = window.batches().cloned().map(attempt).collect();
-        // A successful attempt ends only after its batch is applied. So a batch has failed if its attempt has ended
+        // A successful attempt ends only after its batch is applied, so a batch has failed if its attempt has ended
         // and it is still in the window.
         let mut attempts_ended_up_to = 0;
         loop {

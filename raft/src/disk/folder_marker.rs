@@ -10,7 +10,7 @@
 //! Invariants:
 //!
 //! * The marker is never ahead of the directory, because an incarnation or applied index is recorded only after the
-//!   directory has synced it. So a directory that is behind its marker must be an older copy.
+//!   directory has synced it. A directory that is behind its marker must therefore be an older copy.
 //! * A node refuses to start on an older copy, because its vote could form a majority that lacks acknowledged commands.
 //! * A directory without a marker starts, whether it was copied to another path or an operator deleted the marker.
 //! * A node that a restore or recovery has replaced is *fenced*: it gets the highest incarnation, so no copy of it

@@ -110,7 +110,7 @@ impl Identity {
             None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
 
-        // The first start in a lost directory writes a new identity file. So check the binding rather than `has_node`,
+        // The first start in a lost directory writes a new identity file, so check the binding rather than `has_node`,
         // or a second start would not notice the loss.
         let former_cluster = if stored.belongs == ClusterBinding::Nowhere { marker.cluster() } else { None };
         marker.check_incarnation(dir, stored.node, stored.incarnation)?;

@@ -135,7 +135,7 @@ impl Store {
             let why = self.explain_catch_up_delay().await.unwrap_or_else(|| e.why().to_owned());
             self.report_catch_up_delay(&why);
             // `catch_up` sends the address only if it differs from the one in this node's log. But an earlier start may
-            // have given the leader another address, in an entry that never reached this log. So send it in any case.
+            // have given the leader another address, in an entry that never reached this log, so send it in any case.
             let is_address_unchanged = self.outdated_own_peer().is_none();
             if is_address_unchanged {
                 _ = self.send_address(join_addrs).await;

@@ -1,7 +1,7 @@
 //! Tells a deleted file apart from one whose directory has gone missing.
 //!
 //! An operator deletes a key file to revoke the key, but a missing directory is a fault and must revoke nothing. An
-//! unmounted volume leaves an empty mount point behind. So an empty directory counts as missing, unless it has the same
+//! unmounted volume leaves an empty mount point behind, so an empty directory counts as missing, unless it has the same
 //! inode as when the file was last read.
 //!
 //! It also detects a *stale mount*: a bind-mounted file, common in containers, stays readable after the host deletes or

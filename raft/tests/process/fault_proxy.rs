@@ -1,7 +1,7 @@
 //! A TCP proxy that injects faults into each direction between two nodes: see [`LinkMode`].
 //!
 //! Each node advertises the address of a proxy listener in front of it. The first bytes of a connection, its *hello*,
-//! identify the *dialer*, the node that opened it. So the proxy knows each byte's sender and receiver. A *link* is
+//! identify the *dialer*, the node that opened it. This tells the proxy each byte's sender and receiver. A *link* is
 //! everything that A sends to B on any connection, whichever node dialed. Connections from unknown nodes always pass.
 //!
 //! A link can also have a delay, and a bandwidth limit that its connections share.

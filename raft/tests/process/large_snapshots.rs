@@ -41,7 +41,7 @@ impl FleetWithLaggingNode {
             parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
         fleet.kill(lagging).await;
 
-        // The next leader purges its log only after a second snapshot. So until it has taken a few, pause the writes
+        // The next leader purges its log only after a second snapshot. Until it has taken a few, pause the writes
         // whenever its next snapshot is overdue.
         let may_write_more = |status: &str| {
             let snapshot: u64 = parse_key_value(status, "snapshot");

@@ -154,7 +154,7 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
         return Ok(list_stored_rooms(&read, &ns, prefix, after, limit).await);
     };
 
-    // The cursor may be the name of a live room, which need not be a valid `Room`. So the scan of stored rooms starts
+    // The cursor may be the name of a live room, which need not be a valid `Room`. The scan of stored rooms thus starts
     // earlier, at the valid part of that name, and the rows up to the cursor are dropped.
     let after = read.params.get("after");
     let mut stored = list_stored_rooms(&read, &ns, prefix, after.and_then(longest_valid_prefix), limit).await;

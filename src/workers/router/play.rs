@@ -31,7 +31,7 @@ impl Router {
             }
             Effect::SocketRooms { sid, rooms, joined } if let Some(&id) = self.sessions.get(sid) => {
                 self.tables.sockets.change_rooms(id, rooms, *joined);
-                // A replay is refused if it would start before a broadcast to a room that the client has left. So
+                // A replay is refused if it would start before a broadcast to a room that the client has left, so
                 // advance the client's offset past any broadcasts that excluded it.
                 if !joined {
                     let encoder = self.node.encoder().clone();

@@ -147,7 +147,7 @@ impl SledBulkLoader {
 }
 
 impl Drop for SledBulkLoader {
-    /// Closing sled flushes, which can hang or abort after a failure. So unless a trial flush succeeds, the `LeakGuard`
+    /// Closing sled flushes, which can hang or abort after a failure. Unless a trial flush succeeds, the `LeakGuard`
     /// leaks the handle, and the files are truncated to free their space.
     fn drop(&mut self) {
         let Some(db) = self.db.take().map(LeakGuard::new) else { return };

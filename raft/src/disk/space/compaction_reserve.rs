@@ -57,7 +57,7 @@ impl CompactionReserve {
             return reserve_bytes.saturating_sub(self.file_bytes());
         };
         // The reserve is released, and a copy of the state is being written into its space. That copy must not count
-        // twice. So the space that counts as free stays what it was at the release, less what the state's growth has
+        // twice, so the space that counts as free stays what it was at the release, less what the state's growth has
         // used since. All other free space is what remains of the reserve.
         let used_by_growth = COPIES_OF_NEW_ROW * state_bytes.saturating_sub(at_release.state_bytes);
         let counted_as_free = at_release.unreserved_bytes.saturating_sub(used_by_growth);

@@ -212,7 +212,7 @@ impl<'a> RoomWriter<'a> {
         }
         if state.has_sessions(ns, user) {
             state.publish_user_event(ns, user, UserChange::Joined(state.member_room(ns, user, room)), effects);
-            // A replay would miss this join, because its position is old. So refuse the user's replays from before now.
+            // This join has an old position and a replay would miss it, so refuse the user's replays from before now.
             state.put_row(keys::dropped_spans_key(ns, user), &state.position.clone());
         }
         Ok(true)

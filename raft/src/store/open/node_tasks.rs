@@ -85,7 +85,7 @@ impl StartedRaftParts {
             tasks.stop_token(),
         ));
 
-        // Only a node that had a cluster before this start checks whether `--join` leads to another one. So decide
+        // Only a node that had a cluster before this start checks whether `--join` leads to another one, so decide
         // this before `run_node` is spawned and can form a cluster.
         if self.local.identity().is_settled() {
             cluster.formation.expect_join_check();

@@ -30,7 +30,7 @@ fn publish_and_get_event_ids(s: &mut StateTestDriver, by: &SessionEpoch, count: 
     (0..count).map(|_| EventId { position: s.publish(by, "lobby", "1").position, index: 0 }).collect()
 }
 
-/// A compaction purges deleted data from the files, but not from the outbox. So the ack of those events makes another
+/// A compaction purges deleted data from the files, but not from the outbox, so the ack of those events makes another
 /// compaction due.
 #[test]
 fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compaction() {
