@@ -287,6 +287,11 @@ impl AdminReadRequest {
         page
     }
 
+    /// Wraps data that does not come from the state.
+    pub(in crate::admin) fn response_at_current_index<T>(&self, data: T) -> AdminReadResponse<T> {
+        self.read_state(|_| data)
+    }
+
     pub fn response_at_index<T>(&self, applied: u64, data: T) -> AdminReadResponse<T> {
         AdminReadResponse { applied, consistency: self.consistency, data }
     }

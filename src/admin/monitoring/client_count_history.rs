@@ -21,7 +21,7 @@ const TIMELINE_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn get_client_count_history(read: AdminReadRequest) -> AdminReadResponse<ClusterTimelineResponse> {
     let history = read.node.timeline.history();
-    read.read_state(|_| history)
+    read.response_at_current_index(history)
 }
 
 /// Collects all nodes' reports forever, for the timeline and for this node's comparison with the others in a deploy.

@@ -17,8 +17,8 @@ pub async fn serve_dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
     // reject IPv6 there.
     let is_plain =
         |address: &&String| address.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':'));
-    let others: Vec<&str> = addresses.iter().filter(is_plain).map(String::as_str).collect();
-    HtmlResponse(dashboard_bundle::DASHBOARD_PAGE.response(&others.join(" ")))
+    let plain_addresses: Vec<&str> = addresses.iter().filter(is_plain).map(String::as_str).collect();
+    HtmlResponse(dashboard_bundle::DASHBOARD_PAGE.response(&plain_addresses.join(" ")))
 }
 
 /// Admin addresses of the cluster's nodes, as operators reach them.

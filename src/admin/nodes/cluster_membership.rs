@@ -58,7 +58,7 @@ pub async fn get_node(
         )));
     }
     let row = rows.pop().ok_or_else(|| unknown_node_error(&name))?;
-    Ok(read.read_state(|_| NodeDetails { row }))
+    Ok(read.response_at_current_index(NodeDetails { row }))
 }
 
 struct NodeRows {

@@ -76,7 +76,7 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
     let node_name = read.params.get("node");
     let node_id = node_name.and_then(|name| find_node_id(&read.node, name));
 
-    let stored = read.read_page(after.clone(), limit, |state, after, limit| {
+    let read_stored_page = read.read_page(after.clone(), limit, |state, cursor, batch_limit| {
         let matching_row = |session: &Session| {
             let is_on_node = node_name.is_none() || node_id == Some(session.node);
             (session.ns == ns && is_on_node).then(|| SessionRow::of(state, session))
@@ -84,15 +84,15 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
         let (rows, next) = match &user {
             Some(user) => {
                 let mut sessions = state.sessions_of(&ns, user);
-                sessions.retain(|session| after.is_none_or(|after| session.sid > *after));
-                scan_page(sessions.into_iter(), limit, matching_row)
+                sessions.retain(|session| cursor.is_none_or(|cursor| session.sid > *cursor));
+                scan_page(sessions.into_iter(), batch_limit, matching_row)
             }
-            None => scan_page(state.sessions_after(after), limit, matching_row),
+            None => scan_page(state.sessions_after(cursor), batch_limit, matching_row),
         };
         (rows, next.map(|session| session.sid))
     });
-    let stored = stored.await.map(|(sids, next)| SessionList { sids, next, unreachable: None });
-    let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else { return Ok(stored) };
+    let response = read_stored_page.await.map(|(sids, next)| SessionList { sids, next, unreachable: None });
+    let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else { return Ok(response) };
 
     if let Some(name) = node_name {
         routers.retain_node(name);
@@ -101,7 +101,7 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
     let filter = SocketFilter { ns: Some(ns), room: None, sid: user.as_ref().map(User::to_string) };
     let with_rooms = false;
     let sockets = routers.sockets(filter, with_rooms, after.as_ref().map(Sid::to_string), limit).await;
-    Ok(stored.map(|stored| merge_with_sockets(stored, sockets, limit, routers.unreachable())))
+    Ok(response.map(|stored| merge_with_sockets(stored, sockets, limit, routers.unreachable())))
 }
 
 /// Prefers a live node, because a stopped learner may have the same name as the node that replaced it.
@@ -118,13 +118,15 @@ fn merge_with_sockets(
     limit: usize,
     unreachable: Vec<String>,
 ) -> SessionList {
-    let stored = Page {
+    // A socket with an invalid sid has no row, so both pages hold optional rows.
+    let socket_page = sockets.map(|sid, socket| SessionRow::of_worker_socket(sid, socket));
+    let stored_page = Page {
         rows: stored.sids.into_iter().map(|row| (row.location.sid.to_string(), Some(row))).collect(),
         next: stored.next.as_ref().map(Sid::to_string),
-        total: 0,
+        total: 0, // The response has no total.
     };
-    let sockets = sockets.map(|sid, socket| SessionRow::of_worker_socket(sid, socket));
-    let merged = Page::merge(vec![sockets, stored], limit, |_kept_socket, _stored_duplicate| {});
+    let keep_row_of_first_page = |_first: &mut Option<SessionRow>, _duplicate: Option<SessionRow>| {};
+    let merged = Page::merge(vec![socket_page, stored_page], limit, keep_row_of_first_page);
     SessionList {
         sids: merged.rows.into_iter().filter_map(|(_, row)| row).collect(),
         next: merged.next.as_deref().and_then(Sid::parse),
@@ -149,7 +151,7 @@ pub async fn get_session(
     read: AdminReadRequest,
 ) -> AdminReadResult<SessionDetails> {
     let workers = &read.node.workers;
-    let stored = read.read_or_not_found("sid", |state| {
+    let stored_or_not_found = read.read_or_not_found("sid", |state| {
         let session = state.session(&Sid::parse(&sid)?)?;
         let rooms = if workers.serves(session.ns.as_str()) {
             listed_rooms(&state.socket_rooms(&session.sid).into_keys().collect(), &sid).map(str::to_owned).collect()
@@ -159,25 +161,26 @@ pub async fn get_session(
         Some(StoredSession { row: SessionRow::of(state, &session), rooms, session })
     });
 
-    // A worker's socket has a stored session only if the application uses recovery, so the routers are asked first.
-    let may_be_worker_socket = match &stored {
+    // A socket that a router reports takes precedence over the stored session. It has a stored session only if the
+    // application uses recovery, so a "not found" error is deferred until the routers have been asked.
+    let may_be_worker_socket = match &stored_or_not_found {
         Ok(stored) => workers.serves(stored.data.session.ns.as_str()),
         Err(_) => workers.is_enabled(),
     };
     if may_be_worker_socket {
         let mut routers = Routers::all(&read.node);
         if let Some(details) = find_worker_socket(&mut routers, &sid).await {
-            return Ok(read.read_state(|_| details));
+            return Ok(read.response_at_current_index(details));
         }
         let unreachable = routers.unreachable().join(", ");
-        if stored.is_err() && !unreachable.is_empty() {
+        if stored_or_not_found.is_err() && !unreachable.is_empty() {
             return Err(AdminFailure::not_found(format!(
                 "there is no such sid, unless it is on a node that did not respond: {unreachable}"
             )));
         }
     }
 
-    let stored = stored?;
+    let stored = stored_or_not_found?;
     let StoredSession { session, row, .. } = &stored.data;
     let transport = if row.location.attached { fetch_transport(&read.node, session).await } else { None };
     Ok(stored.map(|StoredSession { row, rooms, .. }| SessionDetails { row, rooms, transport }))
@@ -230,14 +233,14 @@ pub async fn list_users(read: AdminReadRequest) -> AdminReadResult<UserList> {
     let limit = read.params.page_limit()?;
     let prefix = read.params.get("prefix").unwrap_or_default();
     let after = read.params.parse_name("after", |text| User::new(text))?;
-    let page = read.read_page(after, limit, |state, after, limit| {
+    let page = read.read_page(after, limit, |state, cursor, batch_limit| {
         let row = |user: &User| {
             let rooms = state.rooms_of_user(&ns, user).len();
             let sids = state.sids_of_user(&ns, user).len();
             let online = state.is_online(&ns, user);
             (rooms + sids > 0).then(|| UserRow { user: user.clone(), online, rooms, sids })
         };
-        scan_page(state.users_after(&ns, prefix, after), limit, row)
+        scan_page(state.users_after(&ns, prefix, cursor), batch_limit, row)
     });
     Ok(page.await.map(|(users, next)| UserList { users, next }))
 }

@@ -43,7 +43,7 @@ pub async fn list_rooms_of_user(
     let user = parse_canonical_user_in(&read.node, &ns, &name)?;
     let after = read.params.parse_name("after", |text| Room::new(text))?;
     let mut names = read.read_state(|state| state.rooms_of_user(&ns, &user));
-    names.data.retain(|room| Some(room) > after.as_ref());
+    names.data.retain(|room| after.as_ref().is_none_or(|after| room > after));
     let mut rooms = Vec::new();
     for room in names.data.iter().take(limit) {
         rooms.push(read.node.store.read(|state| UserRoom {

@@ -141,7 +141,7 @@ impl Seats {
 
     /// The rooms whose events a seat receives.
     pub fn rooms(&self, epoch: &SessionEpoch) -> HashSet<Room> {
-        self.read_seat_rooms(epoch, |record| record.rooms.received().cloned().collect()).unwrap_or_default()
+        self.read_seat_rooms(epoch, |record| record.rooms.received_rooms().cloned().collect()).unwrap_or_default()
     }
 
     /// A seat's access facts for a room, at the played position.

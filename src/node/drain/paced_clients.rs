@@ -16,7 +16,7 @@ use crate::{
     session::Sessions,
 };
 
-const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CONNECTS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CLOSED_CLIENT_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 pub trait Closable {
@@ -66,7 +66,7 @@ impl<'a, C: Closable> Pacer<'a, C> {
             began: Instant::now(),
             next_scan: Instant::now(),
             steps,
-            reports: nodes.iter().map(|node| poll_backlog(sessions, node.id)).collect(),
+            reports: nodes.iter().map(|node| poll_connects_in_progress(sessions, node.id)).collect(),
             has_logged_backlog: false,
             has_logged_deadline: false,
         }
@@ -122,7 +122,7 @@ impl<'a, C: Closable> Pacer<'a, C> {
 }
 
 /// Older versions never respond, so their stream yields nothing.
-fn poll_backlog(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, usize)> {
+fn poll_connects_in_progress(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, usize)> {
     let request = async move || {
         if node == sessions.store.node() {
             return Some(sessions.transports.connects_in_progress());
@@ -134,7 +134,7 @@ fn poll_backlog(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, usi
     let reports = stream::unfold(first_delay, move |delay| async move {
         sleep(delay).await;
         let report = request().await.map(|connects| (node, connects));
-        Some((report, BACKLOG_POLL_INTERVAL))
+        Some((report, CONNECTS_POLL_INTERVAL))
     });
     reports.filter_map(std::future::ready).boxed()
 }

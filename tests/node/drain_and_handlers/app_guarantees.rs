@@ -87,7 +87,10 @@ async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
     let (calls_tx, mut calls_rx) = mpsc::unbounded_channel();
     let handlers_named = |name: &'static str| {
         let calls_tx = calls_tx.clone();
-        let record_call = move || std::future::ready(_ = calls_tx.send(name));
+        let record_call = move || {
+            _ = calls_tx.send(name);
+            std::future::ready(())
+        };
         let record_session_end = record_call.clone();
         let record_server_side = record_call.clone();
         Handlers::default()

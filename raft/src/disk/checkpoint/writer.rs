@@ -158,7 +158,7 @@ impl CheckpointWriter {
             }
             CheckpointJob::Export(respond) => {
                 let exported =
-                    self.point().and_then(|point| self.snapshots.clone().write_unnamed(self.all_rows(), &point));
+                    self.newest_point().and_then(|point| self.snapshots.clone().write_unnamed(self.all_rows(), &point));
                 let is_harmless = |e: &Error| matches!(e, Error::Unavailable(_));
                 send_checkpoint_job_result(respond, exported, is_harmless)?;
             }
@@ -220,7 +220,7 @@ impl CheckpointWriter {
         self.health.state_size.record_journal(self.current.journal.bytes, self.merge_policy.merge_bytes);
     }
 
-    fn point(&self) -> Result<AppliedPoint> {
+    fn newest_point(&self) -> Result<AppliedPoint> {
         self.current.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))
     }
 
@@ -229,7 +229,7 @@ impl CheckpointWriter {
         if !self.is_stopping() {
             self.merge_journal()?;
         }
-        let point = self.point()?;
+        let point = self.newest_point()?;
         let bytes = Cell::new(0);
         let count = |(key, value): &SledPair| bytes.set(bytes.get() + (key.len() + value.len()) as u64);
         let path = self.snapshots.clone().write(self.all_rows().map(|row| row.inspect(count)), &point)?;

@@ -23,12 +23,13 @@ impl<'a> Scan<'a> {
     }
 
     /// Adds the next older layer, whose rows must already be in scan order.
-    pub(super) fn add_layer(&mut self, rows: impl Iterator<Item = KvLayerRow<'a>> + 'a) {
+    pub(super) fn add_layer(&mut self, older: impl Iterator<Item = KvLayerRow<'a>> + 'a) {
         let back = self.back;
         let order = move |a: &KvBytes<'a>, b: &KvBytes<'a>| if back { b[..].cmp(a) } else { a[..].cmp(b) };
         self.rows = Some(match self.rows.take() {
-            Some(newer) => Box::new(merge_sorted(rows, newer, order)),
-            None => Box::new(rows),
+            // If both layers have a key, `merge_sorted` keeps the row from its second argument.
+            Some(newer) => Box::new(merge_sorted(older, newer, order)),
+            None => Box::new(older),
         });
     }
 

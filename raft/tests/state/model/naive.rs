@@ -15,6 +15,9 @@ type UserNumber = u64;
 type RoomNumber = u64;
 type SessionNumber = u64;
 type NodeNumber = u64;
+type Position = u64;
+type ClockMs = u64;
+type TimeOfDayMs = u64;
 
 pub const ROOM_HISTORY_SIZE: usize = 8;
 pub const USER_COUNT: u64 = 5;
@@ -37,7 +40,7 @@ pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [
 
 const GUEST_COUNT: u64 = 2;
 /// The end of a range that has not ended yet.
-const OPEN_END: u64 = u64::MAX;
+const OPEN_END: Position = u64::MAX;
 
 pub fn is_guest(user: UserNumber) -> bool {
     user >= USER_COUNT - GUEST_COUNT
@@ -46,9 +49,9 @@ pub fn is_guest(user: UserNumber) -> bool {
 /// The positions `(after, upto]` in a room.
 #[derive(Clone)]
 pub struct ModelRange {
-    pub room: u64,
-    pub after: u64,
-    pub upto: u64,
+    pub room: RoomNumber,
+    pub after: Position,
+    pub upto: Position,
 }
 
 impl ModelRange {
@@ -64,41 +67,41 @@ impl ModelRange {
 pub struct ModelLeave {
     user: UserNumber,
     room: RoomNumber,
-    position: u64,
+    position: Position,
 }
 
 pub struct ModelShift {
-    pub since: u64,
+    pub since: ClockMs,
     time_of_day_ahead_ms: i64,
 }
 
 #[derive(Clone)]
 pub struct ModelSession {
-    pub user: u64,
+    pub user: UserNumber,
     pub generation: u64,
     /// Each entered room, with the position of the `Enter`.
-    pub entered: BTreeMap<RoomNumber, u64>,
+    pub entered: BTreeMap<RoomNumber, Position>,
     pub exited: Vec<ModelRange>,
     pub silences: Vec<ModelRange>,
-    pub node: u64,
+    pub node: NodeNumber,
     pub incarnation: u64,
     pub lost: bool,
-    pub first_position: u64,
-    pub takeover_times: Vec<u64>,
+    pub first_position: Position,
+    pub takeover_times: Vec<ClockMs>,
 }
 
 impl ModelSession {
-    pub fn is_room_silenced(&self, room: u64) -> bool {
+    pub fn is_room_silenced(&self, room: RoomNumber) -> bool {
         self.silences.iter().any(|silence| silence.room == room && silence.is_open())
     }
 
-    fn end_silence(&mut self, room: u64, position: u64) {
+    fn end_silence(&mut self, room: RoomNumber, position: Position) {
         for silence in self.silences.iter_mut().filter(|silence| silence.room == room && silence.is_open()) {
             silence.upto = position;
         }
     }
 
-    fn exit_if_entered(&mut self, room: u64, position: u64) -> bool {
+    fn exit_if_entered(&mut self, room: RoomNumber, position: Position) -> bool {
         let Some(entered) = self.entered.remove(&room) else { return false };
         self.exited.push(ModelRange { room, after: entered, upto: position });
         true
@@ -107,22 +110,22 @@ impl ModelSession {
 
 /// An entry, and the users that were members when it was written.
 pub struct ModelRoomEntry {
-    pub position: u64,
-    pub room: u64,
+    pub position: Position,
+    pub room: RoomNumber,
     pub summary: String,
     pub is_message: bool,
-    pub members: BTreeSet<u64>,
+    pub members: BTreeSet<UserNumber>,
 }
 
 /// Positions of a list's kept entries, and its *floor*: the position of the last trimmed one.
 #[derive(Clone, Default)]
 struct ModelKeptPositions {
-    kept: VecDeque<u64>,
-    floor: u64,
+    kept: VecDeque<Position>,
+    floor: Position,
 }
 
 impl ModelKeptPositions {
-    fn push(&mut self, position: u64) {
+    fn push(&mut self, position: Position) {
         self.kept.push_back(position);
         if self.kept.len() > ROOM_HISTORY_SIZE {
             self.floor = self.kept.pop_front().unwrap();
@@ -138,26 +141,29 @@ struct ModelRoomEntryLists {
 }
 
 pub struct ModelSentMid {
-    pub user: u64,
+    pub user: UserNumber,
     pub mid: u64,
-    pub room: u64,
-    pub at: u64,
+    pub room: RoomNumber,
+    pub at: TimeOfDayMs,
 }
 
 #[derive(Default)]
 pub struct NaiveModel {
-    pub position: u64,
-    pub clock: u64,
+    pub position: Position,
+    pub clock: ClockMs,
     pub shifts: Vec<ModelShift>,
     pub level: u16,
     pub live_incarnations: BTreeMap<NodeNumber, u64>,
     pub sessions: BTreeMap<SessionNumber, ModelSession>,
     pub members: BTreeSet<(RoomNumber, UserNumber)>,
     /// Online users, each with the position of its last session attach.
-    pub online_users: BTreeMap<UserNumber, u64>,
-    pub log: Vec<ModelRoomEntry>,
+    pub online_users: BTreeMap<UserNumber, Position>,
+    /// Every entry ever written, including trimmed ones.
+    pub room_entries: Vec<ModelRoomEntry>,
+    /// The entries that each room still keeps.
     lists: BTreeMap<RoomNumber, ModelRoomEntryLists>,
-    pub member_events_apart_since: u64,
+    /// The position at which the level reached `MEMBER_EVENTS`. Meaningless below that level.
+    pub member_events_apart_since: Position,
     pub leaves: Vec<ModelLeave>,
     /// Remembered `mid`s, in arrival order.
     pub mids: Vec<ModelSentMid>,
@@ -166,17 +172,17 @@ pub struct NaiveModel {
 }
 
 impl NaiveModel {
-    fn append_entry(&mut self, room: u64, summary: String, is_message: bool) {
+    fn append_entry(&mut self, room: RoomNumber, summary: String, is_message: bool) {
         let members = self.members_of(room).collect();
         let position = self.position;
         let is_kept_apart = !is_message && self.keeps_member_events_apart();
         let lists = self.lists.entry(room).or_default();
         let list = if is_kept_apart { &mut lists.member_events } else { &mut lists.history };
         list.push(position);
-        self.log.push(ModelRoomEntry { position, room, summary, is_message, members });
+        self.room_entries.push(ModelRoomEntry { position, room, summary, is_message, members });
     }
 
-    fn append_member_event(&mut self, room: u64, summary: String) {
+    fn append_member_event(&mut self, room: RoomNumber, summary: String) {
         let is_too_large =
             self.keeps_member_events_apart() && self.members_of(room).count() as u64 > PRESENCE_MEMBERS_MAX;
         if !is_too_large {
@@ -189,9 +195,9 @@ impl NaiveModel {
     pub fn set_level(&mut self, level: u16) {
         if level >= level::MEMBER_EVENTS && !self.keeps_member_events_apart() {
             self.member_events_apart_since = self.position;
-            let event_positions: BTreeSet<u64> =
-                self.log.iter().filter(|entry| !entry.is_message).map(|entry| entry.position).collect();
-            let is_event = |position: &u64| event_positions.contains(position);
+            let event_positions: BTreeSet<Position> =
+                self.room_entries.iter().filter(|entry| !entry.is_message).map(|entry| entry.position).collect();
+            let is_event = |position: &Position| event_positions.contains(position);
             for ModelRoomEntryLists { history, member_events } in self.lists.values_mut() {
                 member_events.kept = history.kept.iter().copied().filter(is_event).collect();
                 member_events.floor = history.floor;
@@ -205,12 +211,12 @@ impl NaiveModel {
         self.level >= level::MEMBER_EVENTS
     }
 
-    pub fn advance_clock(&mut self, stamp: u64) {
+    pub fn advance_clock(&mut self, stamp: ClockMs) {
         let is_reset = self.level == level::CLOCK_RESET && stamp > 0 && stamp + CLOCK_RESET_THRESHOLD_MS < self.clock;
         self.clock = if is_reset { stamp } else { self.clock.max(stamp) };
     }
 
-    fn time_of_day(&self) -> u64 {
+    fn time_of_day(&self) -> TimeOfDayMs {
         self.clock.saturating_add_signed(self.shifts.last().map_or(0, |shift| shift.time_of_day_ahead_ms))
     }
 
@@ -243,16 +249,23 @@ impl NaiveModel {
     }
 
     fn lowest_shift_in_mid_window(&self) -> i64 {
-        let began_before_window = |shift: &&ModelShift| shift.since + MID_WINDOW_MS < self.clock;
-        let at_window_start = self.shifts.iter().rfind(began_before_window);
-        let later_shifts = self.shifts.iter().rev().take_while(|shift| !began_before_window(shift));
-        let ms_at_window_start = at_window_start.map_or(0, |shift| shift.time_of_day_ahead_ms);
-        later_shifts.map(|shift| shift.time_of_day_ahead_ms).fold(ms_at_window_start, i64::min)
+        // Before the first shift, the offset is zero.
+        let mut lowest = 0;
+        for shift in &self.shifts {
+            let began_before_window = shift.since + MID_WINDOW_MS < self.clock;
+            if began_before_window {
+                // This shift replaced all earlier ones before the window began.
+                lowest = shift.time_of_day_ahead_ms;
+            } else {
+                lowest = i64::min(lowest, shift.time_of_day_ahead_ms);
+            }
+        }
+        lowest
     }
 
     /// Forgets a user's `mid`s in arrival order, while the oldest has expired or there are more than `max_count`. If
     /// the clock was set back, an expired `mid` can thus remain behind an unexpired one.
-    pub fn forget_old_mids(&mut self, user: u64, max_count: usize) {
+    pub fn forget_old_mids(&mut self, user: UserNumber, max_count: usize) {
         while let Some(oldest) = self.mids.iter().position(|mid| mid.user == user) {
             let count = self.mids.iter().filter(|mid| mid.user == user).count();
             if count <= max_count && !self.is_mid_expired(&self.mids[oldest]) {
@@ -269,7 +282,7 @@ impl NaiveModel {
     }
 
     /// Writes a message, unless it is a retry with the same `mid`. Returns false if it is refused.
-    pub fn publish(&mut self, by: ModelEpoch, room: u64, mid: Option<u64>) -> bool {
+    pub fn publish(&mut self, by: ModelEpoch, room: RoomNumber, mid: Option<u64>) -> bool {
         let Some(session) = self.session_mut(&by).cloned() else { return false };
         let sent = self.mids.iter().find(|sent| sent.user == session.user && Some(sent.mid) == mid);
         if let Some(sent) = sent.filter(|sent| !self.is_mid_expired(sent)) {
@@ -287,18 +300,18 @@ impl NaiveModel {
         true
     }
 
-    fn end_membership(&mut self, room: u64, user: u64) {
+    fn end_membership(&mut self, room: RoomNumber, user: UserNumber) {
         self.append_member_event(room, format!("-{user}"));
         self.members.remove(&(room, user));
         self.leaves.push(ModelLeave { user, room, position: self.position });
     }
 
-    pub fn leaves_since(&self, user: u64, room: u64, since: u64) -> usize {
+    pub fn leaves_since(&self, user: UserNumber, room: RoomNumber, since: Position) -> usize {
         self.leaves.iter().filter(|leave| leave.user == user && leave.room == room && leave.position > since).count()
     }
 
     /// The end of a guest's last session also ends the guest's memberships, each at a position of its own.
-    pub fn end_session(&mut self, sid: u64) {
+    pub fn end_session(&mut self, sid: SessionNumber) {
         let user = self.sessions.remove(&sid).unwrap().user;
         if self.sessions.values().any(|session| session.user == user) {
             return;
@@ -316,32 +329,32 @@ impl NaiveModel {
         !session.lost && self.live_incarnations.get(&session.node) == Some(&session.incarnation)
     }
 
-    pub fn is_user_away(&self, user: u64) -> bool {
+    pub fn is_user_away(&self, user: UserNumber) -> bool {
         self.online_users.contains_key(&user)
             && !self.sessions.values().any(|session| session.user == user && self.is_attached(session))
     }
 
-    pub fn session_rooms(&self, session: &ModelSession) -> BTreeSet<u64> {
+    pub fn session_rooms(&self, session: &ModelSession) -> BTreeSet<RoomNumber> {
         let joined = self.members.iter().filter(|(_, user)| *user == session.user).map(|(room, _)| *room);
         joined.filter(|room| !session.is_room_silenced(*room)).chain(session.entered.keys().copied()).collect()
     }
 
-    pub fn kept_entries(&self, room: u64) -> Vec<(u64, String)> {
+    pub fn kept_entries(&self, room: RoomNumber) -> Vec<(Position, String)> {
         let is_kept = |entry: &&ModelRoomEntry| entry.room == room && self.is_entry_kept(room, entry.position);
-        self.log.iter().filter(is_kept).map(|entry| (entry.position, entry.summary.clone())).collect()
+        self.room_entries.iter().filter(is_kept).map(|entry| (entry.position, entry.summary.clone())).collect()
     }
 
-    fn is_entry_kept(&self, room: u64, position: u64) -> bool {
+    fn is_entry_kept(&self, room: RoomNumber, position: Position) -> bool {
         let lists = self.lists.get(&room);
         lists
             .is_some_and(|lists| lists.history.kept.contains(&position) || lists.member_events.kept.contains(&position))
     }
 
-    pub fn history_floor(&self, room: u64) -> u64 {
+    pub fn history_floor(&self, room: RoomNumber) -> Position {
         self.lists.get(&room).map_or(0, |lists| lists.history.floor)
     }
 
-    pub fn member_events_floor(&self, room: u64) -> u64 {
+    pub fn member_events_floor(&self, room: RoomNumber) -> Position {
         self.lists.get(&room).map_or(0, |lists| lists.member_events.floor)
     }
 
@@ -355,7 +368,7 @@ impl NaiveModel {
         let entered_rooms = sessions().flat_map(|session| session.entered.keys());
         let joined_rooms = self.members.iter().map(|(room, _)| room);
         let rooms: BTreeSet<_> =
-            self.log.iter().map(|entry| &entry.room).chain(entered_rooms).chain(joined_rooms).collect();
+            self.room_entries.iter().map(|entry| &entry.room).chain(entered_rooms).chain(joined_rooms).collect();
         [
             (table::NODES, NODE_COUNT as usize),
             (table::SESSIONS, self.sessions.len()),
@@ -381,7 +394,7 @@ impl NaiveModel {
         ]
     }
 
-    pub fn entries_to_replay(&self, session: &ModelSession, offset: u64, seam: u64) -> Vec<&ModelRoomEntry> {
+    pub fn entries_to_replay(&self, session: &ModelSession, offset: Position, seam: Position) -> Vec<&ModelRoomEntry> {
         let offset = offset.max(session.first_position);
         let is_for_session = |entry: &&ModelRoomEntry| {
             let was_member = entry.members.contains(&session.user);
@@ -390,12 +403,12 @@ impl NaiveModel {
             let is_in_past_visit = session.exited.iter().any(|visit| visit.contains(entry));
             (was_member && !was_silenced) || is_in_current_visit || is_in_past_visit
         };
-        let missed = self.log.iter().filter(|entry| entry.position > offset && entry.position <= seam);
+        let missed = self.room_entries.iter().filter(|entry| entry.position > offset && entry.position <= seam);
         missed.filter(is_for_session).collect()
     }
 
     /// Applies a command to the model. Returns false if it is refused.
-    pub fn apply(&mut self, node: u64, incarnation: u64, command: ModelCommand) -> bool {
+    pub fn apply(&mut self, node: NodeNumber, incarnation: u64, command: ModelCommand) -> bool {
         self.position += 1;
         let position = self.position;
         match command {
@@ -512,7 +525,7 @@ impl NaiveModel {
 
 #[derive(Clone, Copy)]
 pub struct ModelEpoch {
-    pub sid: u64,
+    pub sid: SessionNumber,
     pub generation: u64,
 }
 
@@ -536,9 +549,9 @@ pub enum ModelCommand {
     Level(u16),
     /// `seen` is the time of the last shift that the leader knew of.
     Shift {
-        seen: u64,
+        seen: ClockMs,
         ms: i64,
     },
     /// Users, each with the position of its last attach. A user who has attached since stays online.
-    Offline(Vec<(UserNumber, u64)>),
+    Offline(Vec<(UserNumber, Position)>),
 }

@@ -97,7 +97,7 @@ impl Seats {
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
         let rooms = SeatRooms { member_of, entered, silenced, granted, rights, user_patterns: self.user_patterns };
-        let mut received_rooms: Vec<Room> = rooms.received().cloned().collect();
+        let mut received_rooms: Vec<Room> = rooms.received_rooms().cloned().collect();
         received_rooms.sort_unstable();
 
         let bounds = SeatBounds { queue_bytes_max: self.queue_bytes_max, slow: self.slow_consumers.clone() };

@@ -82,7 +82,7 @@ impl SeatRooms {
         self.access_facts(room).allows(Action::List)
     }
 
-    pub fn received(&self) -> impl Iterator<Item = &Room> {
+    pub fn received_rooms(&self) -> impl Iterator<Item = &Room> {
         self.member_of.union(&self.entered).filter(|room| self.receives_in(room))
     }
 }
@@ -91,7 +91,7 @@ impl SeatTables {
     pub fn remove(&mut self, sid: &Sid) -> Option<Box<SeatWithRooms>> {
         let mut record = self.seats.remove(sid)?;
         let Seat { ns, user, .. } = &*record.seat;
-        for room in record.rooms.received() {
+        for room in record.rooms.received_rooms() {
             self.remove_from_room(sid, ns, room);
         }
         self.socket_rooms.unsubscribe(ns.as_str(), sid, &mut record.socket_rooms);

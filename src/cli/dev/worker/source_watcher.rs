@@ -62,7 +62,8 @@ fn scan_sources(directory: &Path) -> ModificationTimes {
     let mut times = ModificationTimes::new();
     let mut directories = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let Ok(entries) = fs::read_dir(directory) else { continue };
+        for entry in entries.filter_map(Result::ok) {
             let name = entry.file_name();
             let path = entry.path();
             if name == "node_modules" || name.as_encoded_bytes().starts_with(b".") {

@@ -31,6 +31,12 @@ use crate::{
 /// Size of a WebSocket read. The buffer is on the stack, so that an idle connection needs none.
 const WEBSOCKET_READ_BYTES: usize = 4096;
 
+enum FilterOutput {
+    Unchanged,
+    /// Empty if the filter lets nothing through.
+    Replaced(Bytes),
+}
+
 impl ClientStream {
     fn poll_discard_until_closed(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut discarded = [0; 4096];
@@ -119,9 +125,9 @@ impl ClientStream {
         buf.put_slice(&self.buffered.split_to(length));
     }
 
-    /// Filters bytes from the peer, charges them to its rate limit, and ends the connection if they are unacceptable.
-    /// Returns their replacement, or `None` if the reader gets them unchanged.
-    fn process_incoming(&mut self, bytes: &[u8]) -> Option<Bytes> {
+    /// Filters bytes from the peer and acts on what the filter finds: charges the rate limit, counts acks, warns about
+    /// a wrong protocol, and ends the connection if a packet is unacceptable.
+    fn filter_and_enforce_limits(&mut self, bytes: &[u8]) -> FilterOutput {
         if !bytes.is_empty() {
             self.connection.record_read();
             if self.awaits_first_bytes {
@@ -131,28 +137,35 @@ impl ClientStream {
         }
 
         // Only a WebSocket is filtered.
-        let transport = self.connection.transport()?;
-        let mut may_stay_open = true;
+        let Some(transport) = self.connection.transport() else { return FilterOutput::Unchanged };
+        let connect_tracker = &transport.outbound_editor().connects;
         let is_pausing = self.phase() == ConnectionPhase::PauseRequested;
-        let is_early = |head: &[u8]| is_pausing || transport.outbound_editor().connects.precedes_connect_reply(head);
-        let on_packet = |head: &[u8]| may_stay_open &= transport.record_inbound(head);
-        let filtered = self.incoming.filter_bytes(bytes, transport.packet_bytes_max() as u64, is_early, on_packet);
+        let is_early = |head: &[u8]| is_pausing || connect_tracker.precedes_connect_reply(head);
+        let mut must_cut = false;
+        let on_connect_or_disconnect = |head: &[u8]| {
+            let is_acceptable = transport.record_inbound(head);
+            if !is_acceptable {
+                must_cut = true;
+            }
+        };
+        let packet_bytes_max = transport.packet_bytes_max() as u64;
+        let filtered = self.incoming.filter_bytes(bytes, packet_bytes_max, is_early, on_connect_or_disconnect);
 
         let delay = transport.count_received(self.incoming.take_packet_count(), bytes.len());
         self.throttle = delay.map(|delay| Box::pin(sleep(delay)));
         transport.app_work().record_acks(self.incoming.take_ack_count());
-        if !may_stay_open {
+        if must_cut {
             self.connection.cut();
         }
         self.report_protocol_mismatch(transport);
 
         match filtered {
-            FilteredInboundBytes::Unchanged => None,
-            FilteredInboundBytes::Replace(replacement) => Some(replacement.into()),
+            FilteredInboundBytes::Unchanged => FilterOutput::Unchanged,
+            FilteredInboundBytes::Replace(replacement) => FilterOutput::Replaced(replacement.into()),
             FilteredInboundBytes::TooLong(length) => {
                 transport.record_oversized(length);
                 self.connection.reject_oversized(transport.packet_bytes_max());
-                Some(Bytes::new())
+                FilterOutput::Replaced(Bytes::new())
             }
         }
     }
@@ -170,17 +183,24 @@ impl ClientStream {
     fn poll_release_early_packet(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.register_waker(cx);
         // Without new input, the filter examines the bytes that it holds again.
-        self.buffered = self.process_incoming(&[]).unwrap_or_default();
+        self.buffered = match self.filter_and_enforce_limits(&[]) {
+            FilterOutput::Replaced(released) => released,
+            FilterOutput::Unchanged => Bytes::new(),
+        };
         let is_still_held = self.incoming.holds_early_packet() && self.buffered.is_empty();
         if is_still_held && self.phase() == ConnectionPhase::Open { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// Replaces the bytes of `buf` from `start` on with the filter's output. Output that does not fit is buffered.
     fn filter_in_place(&mut self, buf: &mut ReadBuf<'_>, start: usize) {
-        let Some(replacement) = self.process_incoming(&buf.filled()[start..]) else { return };
-        buf.set_filled(start);
-        self.buffered = replacement;
-        self.copy_buffered(buf);
+        match self.filter_and_enforce_limits(&buf.filled()[start..]) {
+            FilterOutput::Unchanged => {}
+            FilterOutput::Replaced(replacement) => {
+                buf.set_filled(start);
+                self.buffered = replacement;
+                self.copy_buffered(buf);
+            }
+        }
     }
 
     fn poll_read_filtered(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
@@ -226,8 +246,9 @@ impl ClientStream {
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // A WebSocket reads ahead: it buffers what does not fit into `buf`. Other connections must not, because bytes
-        // that were buffered before an upgrade would bypass the inbound filter.
-        let reads_ahead = self.buffered.is_empty() && self.connection.is_upgraded();
+        // that were buffered before the connection becomes a WebSocket would bypass the filter.
+        let is_websocket = || self.connection.is_upgraded();
+        let reads_ahead = self.buffered.is_empty() && is_websocket();
         if !reads_ahead {
             return self.poll_read_filtered(cx, buf);
         }

@@ -69,18 +69,19 @@ impl History {
     /// any refusal. `IdentifyListeners` comes only if nobody refused the node, so that slow step need not delay it.
     pub fn allows_start_before(&self, step: Step, own: &OwnClusterFacts) -> bool {
         match step {
-            Step::Probe | Step::Decide => !self.may_be_newcomer(own),
+            Step::Probe | Step::Decide => !self.is_seniority_pending(own),
             Step::IdentifyListeners | Step::Sleep | Step::Stop => true,
         }
     }
 
-    fn may_be_newcomer(&self, own: &OwnClusterFacts) -> bool {
+    /// True if a lone node has yet to find out whether it is the newcomer.
+    fn is_seniority_pending(&self, own: &OwnClusterFacts) -> bool {
         own.is_alone && matches!(self.seniority, Seniority::Unknown { .. })
     }
 
     /// True if the decision depends on the listeners. A refusal settles it, without waiting for slow addresses.
     pub fn needs_listeners(&self, sample: &Sample) -> bool {
-        self.may_be_newcomer(&sample.own) && sample.refusals.is_empty()
+        self.is_seniority_pending(&sample.own) && sample.refusals.is_empty()
     }
 }
 
@@ -133,7 +134,8 @@ fn resolve_cluster_conflict(sample: &Sample, seniority: Seniority) -> ForeignClu
     let has_served = seniority == Seniority::Served;
     let decisive_refusal = if has_served { refusals.iter().find(is_from_live_predecessor) } else { refusals.first() };
     if let Some(why) = decisive_refusal {
-        ForeignClusterStatus { gives_way: split_brain_message(cluster, why), ..ForeignClusterStatus::default() }
+        let unready_reason = split_brain_message(cluster, why);
+        ForeignClusterStatus { gives_way: unready_reason, ..ForeignClusterStatus::default() }
     } else if let Some(why) = refusals.first() {
         ForeignClusterStatus { warning: foreign_newcomer_warning(cluster, why), ..ForeignClusterStatus::default() }
     } else {

@@ -48,7 +48,7 @@ impl CheckpointWriter {
         if self.current.journal.bytes == 0 || self.free_space() < MergeSpace::ForMergeAndSnapshot {
             return Ok(());
         }
-        self.merge(&Overlay::default(), &self.point()?)
+        self.merge(&Overlay::default(), &self.newest_point()?)
     }
 
     fn free_space(&self) -> MergeSpace {
@@ -64,20 +64,21 @@ impl CheckpointWriter {
         }
     }
 
-    /// Merges the journal and the `changes` that lead from its end to `point`. Returns early if the node is stopping.
-    pub(super) fn merge(&mut self, changes: &Overlay, point: &AppliedPoint) -> Result<()> {
+    /// Merges the journal and the `changes` that lead from its end to `target`. Returns early if the node is stopping.
+    pub(super) fn merge(&mut self, changes: &Overlay, target: &AppliedPoint) -> Result<()> {
         let began = Instant::now();
         let journaled = self.current.journal.memtable.clone();
         let mut rows = merge_sorted(journaled.iter(), changes.iter(), Ord::cmp).peekable();
         let mut steps = 1;
         let mut written = 0;
-        self.current.set_sled_point(SledPoint::MergingTo(point.clone()))?;
+        self.current.set_sled_point(SledPoint::MergingTo(target.clone()))?;
         self.apply_merge_step(&mut rows)?;
         // A single flush is atomic, so a merge of only one step need not journal its changes first.
         let needs_several_flushes = rows.peek().is_some();
-        let journal_lacks_changes = self.current.point.as_ref() != Some(point);
+        let journal_lacks_changes = self.current.point.as_ref() != Some(target);
         if needs_several_flushes && journal_lacks_changes {
-            self.current.append_to_journal(memtable::encode_blocks(changes.iter()), point)?;
+            // This writes the journal's file and advances `current.point`, but leaves the memtable unchanged.
+            self.current.append_to_journal(memtable::encode_blocks(changes.iter()), target)?;
         }
 
         while rows.peek().is_some() {
@@ -95,9 +96,9 @@ impl CheckpointWriter {
             steps += 1;
         }
 
-        self.current.set_sled_point(SledPoint::At(Some(point.clone())))?;
+        self.current.set_sled_point(SledPoint::At(Some(target.clone())))?;
         written += self.current.flush(&self.reader, &self.health.write_heartbeat)?;
-        self.current.point = Some(point.clone());
+        self.current.point = Some(target.clone());
         self.current.journal.clear(&self.current.path)?;
         self.merge_policy.record_merge(written);
         self.publish_journal();

@@ -39,7 +39,7 @@ impl CheckedExport {
     /// Reads all lines, and reports each bad one. `is_superseded` means the export is an earlier state of this cluster.
     pub fn read(
         mut objects: Objects,
-        is_superseded: bool,
+        is_earlier_state: bool,
         read_error: impl Fn(io::Error) -> CliError,
     ) -> Result<Self, CliError> {
         let refuse = |why: String| read_error(io::Error::other(sanitize_for_terminal(why)));
@@ -52,7 +52,7 @@ impl CheckedExport {
         let mut last_user_record_ns = None;
         let mut lines = Spool::new().map_err(CliError::failed)?;
         let mut outline = Spool::new().map_err(CliError::failed)?;
-        let mut restrictions = RestrictionFilter::new(&header, is_superseded);
+        let mut restrictions = RestrictionFilter::new(&header, is_earlier_state);
         let mut spool_record = |record: ExportRecord, line: u64, json: String| {
             if !restrictions.admit(&record) {
                 return Ok(());

@@ -11,24 +11,29 @@ const EXAMPLES_MAX: usize = 20;
 
 pub struct RestrictionFilter {
     /// True if the export is an earlier state of the target cluster.
-    is_superseded: bool,
+    is_earlier_state: bool,
     is_single_room: bool,
     examples: Vec<String>,
     has_more: bool,
 }
 
 impl RestrictionFilter {
-    pub fn new(header: &ExportHeader, is_superseded: bool) -> Self {
-        Self { is_superseded, is_single_room: header.selection.room.is_some(), examples: Vec::new(), has_more: false }
+    pub fn new(header: &ExportHeader, is_earlier_state: bool) -> Self {
+        Self {
+            is_earlier_state,
+            is_single_room: header.selection.room.is_some(),
+            examples: Vec::new(),
+            has_more: false,
+        }
     }
 
     /// Returns false for a record that must be skipped, and remembers it for the notice.
     pub fn admit(&mut self, record: &ExportRecord) -> bool {
         let example = match record {
-            ExportRecord::Ban { user, .. } if self.is_superseded || self.is_single_room => {
+            ExportRecord::Ban { user, .. } if self.is_earlier_state || self.is_single_room => {
                 format!("the ban on {:?}", user.as_str())
             }
-            ExportRecord::OfUser { user, item: UserItem::Block(other), .. } if self.is_superseded => {
+            ExportRecord::OfUser { user, item: UserItem::Block(other), .. } if self.is_earlier_state => {
                 format!("the block of {:?} by {:?}", other.as_str(), user.as_str())
             }
             _ => return true,
@@ -42,7 +47,7 @@ impl RestrictionFilter {
     }
 
     pub fn notice(&self) -> Option<String> {
-        let reason = if self.is_superseded {
+        let reason = if self.is_earlier_state {
             "the export is an earlier state of this cluster, so the current bans and blocks are kept"
         } else {
             "bans apply to the whole cluster, so they are not imported with a single room"
