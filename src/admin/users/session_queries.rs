@@ -111,7 +111,8 @@ fn find_node_id(node: &Node, name: &str) -> Option<NodeId> {
     named_members.max_by_key(|member| member.live).map(|member| member.id)
 }
 
-/// Merges two pages by sid. The stored sessions add the clients that are away, or whose node did not respond.
+/// Merges two pages by sid. If both list a sid, the socket's row wins, because only the router knows its worker. The
+/// stored sessions thus add only the clients that are away, or whose node did not respond.
 fn merge_with_sockets(
     stored: SessionList,
     sockets: Page<String, SocketReport>,

@@ -1,5 +1,5 @@
-//! Yields a draining node's clients at the [`Pace`] of the drain. The pace depends on each node's *backlog*, its number
-//! of connects in progress, which this module polls.
+//! Yields a draining node's clients at the [`Pace`] of the drain. This module polls each node's number of connects in
+//! progress. From those, [`Pace`] derives the *backlog*: the connects above the nodes' baseline.
 
 use std::time::Duration;
 

@@ -81,7 +81,8 @@ impl State {
     ) -> Result<Reply, Refusal> {
         match operation {
             &WorkerOperation::Open(WorkerSession { ref sid, ref ns, ref pid, node, incarnation }) => {
-                // Only the worker knows who the client is, so each session is a guest named after its sid.
+                // Only the worker knows who the client is, so each session is a guest named after its sid. The router
+                // proposes only valid sids, which are all valid names, so this refusal merely stands in for a panic.
                 let user = User::new(sid.as_str()).ok_or(Refusal::Moved)?;
                 if !self.is_live(node, incarnation) {
                     return Err(Refusal::Moved);

@@ -3,7 +3,8 @@
 //! A user *joins* and *leaves* a room with all its sessions. A single session *enters* and *exits* it, and an exit
 //! while its user is a member *silences* the room for that session.
 //!
-//! `moim_raft::state::clock_shifts` explains the *clock*, the *time of day* and the *shifts* between them.
+//! The *clock* follows the timestamps of batches, and measures durations. The *time of day* is the clock plus an
+//! offset. A *shift* sets a new offset, after a wall clock has jumped (see `moim_raft::state::clock_shifts`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -108,7 +109,7 @@ impl ModelSession {
     }
 }
 
-/// An entry, and the users that were members when it was written.
+/// A message, join or leave in a room, and the users that were members when it was written.
 pub struct ModelRoomEntry {
     pub position: Position,
     pub room: RoomNumber,

@@ -1,7 +1,18 @@
 //! The reading side of a client's stream, which filters inbound frames and applies rate limits and pauses.
 //!
-//! A packet is *early* if it arrives during a pause for an upgrade in place, or before the CONNECT reply for its
-//! namespace. The filter holds an early packet back, with everything after it.
+//! Bytes pass unfiltered until the connection becomes a WebSocket. From then on, they flow like this:
+//!
+//! ```text
+//! socket ─▶ filter (`incoming`) ─▶ stack buffer ─▶ the caller's `buf`
+//!             ▼        ▲                ▼                ▲
+//!             held bytes           `buffered` ───────────┘
+//! ```
+//!
+//! - The filter *holds* input that it cannot forward yet: an incomplete *head* (the first bytes of a packet), or an
+//!   early packet with everything after it. A packet is *early* if it arrives during a pause for an upgrade in place
+//!   (`node::upgrade`), or before the CONNECT reply for its namespace.
+//! - The stack buffer lasts for one `poll_read`. Its excess, `ahead`, moves to `buffered`.
+//! - `buffered` keeps the filtered bytes that did not fit. The next read returns them first.
 
 use std::{
     io,

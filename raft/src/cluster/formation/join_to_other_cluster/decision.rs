@@ -46,7 +46,7 @@ enum Seniority {
         polls: u32,
     },
     Served,
-    /// Another node was there first, so this one may be the newcomer.
+    /// Another node was at a `--join` address first, so any refusal makes this node unready.
     Newcomer,
 }
 
@@ -65,8 +65,12 @@ impl History {
         Self { seniority, has_logged_refusals: false }
     }
 
-    /// True if the node may start before `step` is executed. A possible newcomer waits until it has probed and acted on
-    /// any refusal. `IdentifyListeners` comes only if nobody refused the node, so that slow step need not delay it.
+    /// True if the node may finish starting before `step` is executed. The caller asks before every step. The node
+    /// starts only once, at the first step that allows it, so later results have no effect.
+    ///
+    /// A node whose seniority is pending thus starts at one of two points:
+    /// - If nobody refused it: `Probe`, **start**, `IdentifyListeners`, `Decide`. The slow step does not delay it.
+    /// - If it was refused: `Probe`, `Decide`, **start**. The decision has already made it unready.
     pub fn allows_start_before(&self, step: Step, own: &OwnClusterFacts) -> bool {
         match step {
             Step::Probe | Step::Decide => !self.is_seniority_pending(own),
@@ -124,7 +128,8 @@ fn decide_seniority(sample: &Sample, polls: u32) -> Seniority {
 }
 
 /// A newcomer *gives way* to any refusal: it is not ready. A node that has served only warns, unless it started from
-/// the refusing cluster's data and that cluster still has its majority. The refusal's text shows both.
+/// the refusing cluster's data and that cluster still has its majority. Both conditions are read from the refusal's
+/// text, which names the refusing cluster and has a suffix if that cluster has its majority.
 fn resolve_cluster_conflict(sample: &Sample, seniority: Seniority) -> ForeignClusterStatus {
     let Sample { cluster, refusals, own, .. } = sample;
     let is_from_live_predecessor = |why: &&String| {

@@ -1,6 +1,12 @@
 //! Merges the journal and a new checkpoint into sled.
 //!
-//! A large merge is flushed in steps, to bound its memory and how long it delays the log's syncs. Invariants:
+//! A *point* says how far the log is applied. A merge deals with three:
+//! - `current.sled_point` is the point of sled alone.
+//! - `current.point`, which `newest_point()` returns, is the point of sled plus the journal.
+//! - `target` is the point that the merge brings both to.
+//!
+//! Changes that are applied to sled, including its point, reach the disk only with the next flush. A large merge is
+//! flushed in steps, to bound its memory and how long it delays the log's syncs. Invariants:
 //! - The journal holds all changes before the first of several flushes, so a merge can stop after any step and be
 //!   repeated.
 //! - Until the merge is complete, readers find each changed key in the memtable or in the checkpoint's
@@ -33,7 +39,7 @@ const MERGE_BATCH_KEYS: usize = 128;
 const PAIR_MEMORY_OVERHEAD_BYTES: u64 = 64;
 
 impl CheckpointWriter {
-    /// Never true during shutdown, because clients may be waiting for that to end.
+    /// Never true during shutdown, because a merge would prolong the shutdown while clients may be waiting.
     pub(super) fn is_merge_due(&self, changes: &Overlay) -> bool {
         let journal = &self.current.journal;
         let backlog = MergeBacklog {
@@ -44,6 +50,8 @@ impl CheckpointWriter {
         !self.is_stopping() && self.merge_policy.is_due(backlog, self.free_space())
     }
 
+    /// Merges the journal without a new checkpoint. Does nothing unless the disk also has space for a snapshot, which
+    /// takes priority. The changes then stay in the journal.
     pub(super) fn merge_journal(&mut self) -> Result<()> {
         if self.current.journal.bytes == 0 || self.free_space() < MergeSpace::ForMergeAndSnapshot {
             return Ok(());

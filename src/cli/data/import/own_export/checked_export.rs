@@ -36,7 +36,7 @@ pub struct CheckedExport {
 }
 
 impl CheckedExport {
-    /// Reads all lines, and reports each bad one. `is_superseded` means the export is an earlier state of this cluster.
+    /// Reads all lines, and reports each bad one.
     pub fn read(
         mut objects: Objects,
         is_earlier_state: bool,
