@@ -37,8 +37,8 @@ async fn restart_with_levels(c: &mut InProcessCluster, i: usize, levels: Levels)
 }
 
 /// Waits until the leader has checked whether the level can rise, which leaves no trace if it cannot. The leader runs a
-/// periodic task that first restores its configured limits and then checks the level. This function changes the limits twice:
-/// between the two restorations, the level must have been checked.
+/// periodic task that first restores its configured limits and then checks the level. This function changes the limits
+/// twice: between the two restorations, the level must have been checked.
 async fn wait_for_level_check(c: &InProcessCluster) {
     let node = c.running_nodes().next().expect("a node that runs");
     let configured = node.store.read(|state| state.limits().clone());

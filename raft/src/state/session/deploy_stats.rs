@@ -12,9 +12,9 @@
 //!   incarnation, or at the first drain after it was [ended](crate::command::Command::EndDeploy) or idle for
 //!   [`DEPLOY_IDLE_TIMEOUT_MS`].
 //! - A session has *moved* if it was disconnected because its node, or the node that proxied it, drained. It is then
-//!   *away* until its *outcome* is known: it is either *recovered* (its client is back) or *lost* (it ended first). Thus
-//!   `moved = recovered + lost + away`. A session [inherited](crate::command::Command::Keep) in an upgrade in place has
-//!   not moved.
+//!   *away* until its *outcome* is known: it is either *recovered* (its client is back) or *lost* (it ended first).
+//!   Thus `moved = recovered + lost + away`. A session [inherited](crate::command::Command::Keep) in an upgrade in
+//!   place has not moved.
 //! - A client that *returns* without its session's secret does not say which session it had, so one of its user's moved
 //!   sessions is [marked](DeployMark) as recovered. That session is not ended, because it may belong to another device.
 //!   If that device resumes it, the mark passes to the user's next moved session.
