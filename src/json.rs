@@ -6,7 +6,7 @@
 //! JSON is stored as it arrived, and rewritten only on output. That also covers data stored by earlier versions, and
 //! preserves the hashes that every version uses to recognise a retried or imported message.
 //!
-//! There are three rewrites, each stricter than the last: [`readable_json`] for any parser, [`portable_json`] for a
+//! There are three rewrites, each stricter than the last: `readable_json` for any parser, [`portable_json`] for a
 //! backend's web framework too, and [`storable_json`] for its database too.
 
 use std::{borrow::Cow, fmt};

@@ -2,7 +2,7 @@
 //!
 //! Heartbeats do not prove that a node works: they need no disk, and get through a link that drops large packets. Each
 //! node therefore samples the ages of its entries, compares them with the other voters' reports, and decides for itself
-//! whether it has *stalled*. Its own report also carries the evidence that [`rollback`](super::rollback) needs.
+//! whether it has *stalled*. Its own report also carries the evidence that `rollback` needs.
 //!
 //! Invariants:
 //! - A node gives up leadership and clients only while a majority of the other voters is healthy. If all are equally

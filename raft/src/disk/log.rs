@@ -12,7 +12,7 @@
 //!   undoes them also undoes everything built on them.
 //! * After a purge beyond the last entry, the purged id counts as the last id.
 //!
-//! The [`LogTail`] keeps the newest entries in memory, bounded by [`WalOptions::cache_bytes`] and the write queue.
+//! The `LogTail` keeps the newest entries in memory, bounded by [`WalOptions::cache_bytes`] and the write queue.
 //! Older entries are read from their files, where a wrong checksum is fatal, like a failed write.
 
 mod deferred_payloads;
