@@ -2,6 +2,9 @@
 //!
 //! In raw packets, `40` is CONNECT, `41` DISCONNECT, `42` EVENT and `44` CONNECT_ERROR. `\x1e` separates them in a
 //! POST.
+//!
+//! Tests that connect to a namespace again run on one thread. socketioxide counts a socket as connecting until just
+//! after it has queued the reply, and a second thread could deliver the next CONNECT before that.
 
 use std::{sync::Arc, time::Duration};
 
@@ -122,7 +125,7 @@ async fn duplicate_of_a_pending_connect_gets_no_second_reply() {
     assert_eq!(slow_permits.available_permits(), 1, "the middleware ran once");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn connect_may_be_repeated_after_a_leave_or_refusal() {
     let (node, _slow_permits) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
@@ -139,7 +142,7 @@ async fn connect_may_be_repeated_after_a_leave_or_refusal() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn harmless_repeats_of_a_connect_keep_the_polling_session() {
     let (node, _slow_permits) = start_three_namespace_node().await;
     let path = node.open_polling_session().await;
@@ -171,7 +174,7 @@ async fn second_connect_in_a_later_post_closes_the_polling_session() {
     assert_eq!(read_http_response(&mut poll).await, unknown, "the pending poll fails too");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
     let (node, _slow_permits) = start_three_namespace_node().await;
     let path = node.open_polling_session().await;
