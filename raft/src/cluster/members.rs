@@ -81,7 +81,7 @@ const MEMBERSHIP_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const MEMBERSHIP_STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The leader's decision on a request. The error says why the request is refused.
-type Verdict = Result<(), String>;
+type LeaderDecision = Result<(), String>;
 
 /// Changes the membership if this node leads, and otherwise forwards the request to the leader.
 pub(crate) struct MembershipManager {
@@ -202,7 +202,7 @@ impl MembershipManager {
     ///
     /// # Errors
     /// `Unavailable` when the change did not finish in time. It may still finish.
-    pub async fn execute_change(&self, change: &MembershipChange) -> Result<FromLeader<Verdict>> {
+    pub async fn execute_change(&self, change: &MembershipChange) -> Result<FromLeader<LeaderDecision>> {
         let Ok(_guard) = timeout(MEMBERSHIP_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return Ok(FromLeader::Leader(Err("another change is under way; try again when it is done".to_owned())));
         };
@@ -237,7 +237,7 @@ impl MembershipManager {
     }
 
     /// Adds an empty node as a learner if this node leads. For an existing member, updates only its name and address.
-    pub async fn admit_learner(&self, id: NodeId, peer: Peer) -> FromLeader<Verdict> {
+    pub async fn admit_learner(&self, id: NodeId, peer: Peer) -> FromLeader<LeaderDecision> {
         if self.consensus.leading_term().is_none() {
             return FromLeader::not_leader();
         }
@@ -278,7 +278,7 @@ impl MembershipManager {
     }
 
     /// Checks that a member that has moved responds at its new address, so that a typo cannot replace a working one.
-    async fn check_new_address(&self, id: NodeId, addr: &str) -> Verdict {
+    async fn check_new_address(&self, id: NodeId, addr: &str) -> LeaderDecision {
         if id == self.node || self.consensus.member_by_id(id).is_none_or(|member| member.addr == addr) {
             return Ok(());
         }
@@ -292,7 +292,7 @@ impl MembershipManager {
     }
 
     /// Like [`MembershipManager::execute_change`], whichever node leads.
-    pub async fn change_via_leader(&self, change: &MembershipChange, within: Duration) -> Result<Verdict> {
+    pub async fn change_via_leader(&self, change: &MembershipChange, within: Duration) -> Result<LeaderDecision> {
         let remote_request = || Ok(CallRequest::Change(change.clone()));
         let parse_response = |response| match response {
             CallResponse::Changed(changed) => Some(changed),
