@@ -131,7 +131,7 @@ impl BatchSender {
         let mut progress = self.proposals.watch_batch_progress();
         let mut leader_watch = self.leader.consensus.watch_leader();
         let mut known_leader = leader_watch.current();
-        // Without `unconstrained`, tokio could make an attempt yield before it sends, letting a later batch overtake.
+        // Attempts are `unconstrained`, or tokio could make one yield before it sends, letting a later batch overtake.
         let attempt = |batch: Arc<Batch>| {
             unconstrained(async move {
                 // A failed batch stays unapplied and is retried. If the error is fatal, that retry reports it.

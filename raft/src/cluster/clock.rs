@@ -147,7 +147,7 @@ impl Clock {
     }
 
     /// Compares the clocks once. The timekeeper then gets this node's clock, or the median if that clock is wrong.
-    /// Without a median, nothing changes.
+    /// If the comparison yields no median, the timekeeper stays as it is.
     pub async fn compare_clocks(&self) {
         let voters = self.consensus.voters();
         let at = Instant::now();

@@ -47,7 +47,7 @@ const PROCESS_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// An idle log is synced this often, so that the start and end of a disk stall show even without writes.
 const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How many ranges of skipped positions (see `rollback`) a report lists. This many fit in a small packet.
+/// A report lists at most this many ranges of skipped positions (see `rollback`), so that it fits in a small packet.
 const REPORTED_SKIPS_MAX: usize = 16;
 
 /// A node's verdict on its own progress.

@@ -42,7 +42,7 @@ const CLAIM_FILE: &str = "identity.claimed";
 const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a lone founder waits for a claim after opening its peer port. A leader redials at each heartbeat.
 const FIRST_CLAIM_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
-/// How long the warning stays after the last claim. It outlasts the caller's backoff.
+/// The warning stays this long after the last claim, so that it outlasts the caller's backoff.
 const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy)]
