@@ -46,3 +46,6 @@ pub(crate) use file_helpers::{
 
 #[doc(hidden)]
 pub use crate::aliases::disk::*;
+
+/// The prefix of the file with which `cluster::rollback` flags a data directory as an old copy.
+pub(crate) const ROLLBACK_FILE_PREFIX: &str = "went-back-";

@@ -35,6 +35,7 @@ use super::{
 };
 use crate::{
     disk,
+    disk::ROLLBACK_FILE_PREFIX,
     error::{Error, Result},
     machine::Replica,
     net::{DurablePoint, LocalNode, ProgressReport},
@@ -210,7 +211,7 @@ pub(crate) fn check_stored_verdict(dir: &Path, node: NodeId) -> Result<()> {
 
 /// The name includes the node's id, because recovering a directory gives it a new one.
 fn verdict_path(dir: &Path, node: NodeId) -> PathBuf {
-    dir.join(format!("went-back-{node:016x}"))
+    dir.join(format!("{ROLLBACK_FILE_PREFIX}{node:016x}"))
 }
 
 /// Returns `Some` once a starting node has waited long enough for the other voters. A voter is `None` until its first

@@ -25,6 +25,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
+pub(super) use self::compaction_reserve::COMPACTION_RESERVE_FILE;
 use self::{
     compaction_reserve::CompactionReserve,
     usage::{DiskResource, DiskUsage},

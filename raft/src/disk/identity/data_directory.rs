@@ -26,15 +26,13 @@ pub(super) const DATA_DIRECTORY_LOCK_FILE: &str = "lock";
 const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// Begins the name of the file with which `cluster::rollback` flags the directory as an old copy.
-const ROLLBACK_FILE_PREFIX: &str = "went-back-";
 /// The names allowed in a directory without an identity file: a node's own files, and a file system's `lost+found`.
 const DATA_DIRECTORY_ALLOWED_NAMES: [&str; 13] = [
     DATA_DIRECTORY_LOCK_FILE,
     disk::address_file::ADDRESS_FILE,
     disk::last_backup_file::LAST_BACKUP_FILE,
     "reserve",
-    "reserve-2",
+    disk::space::COMPACTION_RESERVE_FILE,
     "compacted",
     "events",
     "log",
@@ -194,7 +192,7 @@ fn refuse_foreign_directory(dir: &Path) -> Result<()> {
 
 fn is_allowed_name(name: &str) -> bool {
     let is_hidden = name.starts_with('.');
-    let has_allowed_prefix = name.starts_with(IDENTITY_FILE) || name.starts_with(ROLLBACK_FILE_PREFIX);
+    let has_allowed_prefix = name.starts_with(IDENTITY_FILE) || name.starts_with(disk::ROLLBACK_FILE_PREFIX);
     is_hidden || has_allowed_prefix || DATA_DIRECTORY_ALLOWED_NAMES.contains(&name)
 }
 

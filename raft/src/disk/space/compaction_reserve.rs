@@ -16,7 +16,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::{EXHAUSTED_FREE_BYTES, usage::AMPLE_FREE_BYTES};
 use crate::disk::{DiskCapacity, state_size::StateSize};
 
-const COMPACTION_RESERVE_FILE: &str = "reserve-2";
+pub(in crate::disk) const COMPACTION_RESERVE_FILE: &str = "reserve-2";
 const RESERVE_STEP_BYTES: u64 = 1 << 20;
 /// A full disk keeps the reserve this long, so that another program that is rapidly filling the disk fails first.
 pub(super) const RESERVE_RELEASE_DELAY: Duration = Duration::from_millis(500);
