@@ -1,4 +1,5 @@
-// The pages that a user reads first, followed as they are printed: the tutorial, the README's commands, and the ways to extend.
+// The pages that a user reads first, followed as they are printed: the tutorial, the README's commands, a local cluster, and the
+// ways to extend.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Page, codeTitled } from "../harness/manual.mjs";
@@ -153,6 +154,20 @@ test("the README's commands print what it says, beside moim dev and two tabs", {
     // An ellipsis stands for all lines but the last.
     printed.assertEqual(output.startsWith("…\n") ? `…\n${real.trimEnd().split("\n").at(-1)}` : real, output);
   }
+});
+
+test("the install guide's three local nodes form a cluster, and stop as it says", { skip }, async (t) => {
+  const reader = await Reader.open(t);
+  const [nodes, terminal] = [reader.terminal(), reader.terminal()];
+  const { text } = new Page("src/docs/operate/install.md");
+  const [, status, stop] = text.match(/Check them with `(.+?)`, and stop them with `(.+?)`/);
+  // A terminal waits for its prompt after each line, so the loop is run as a file.
+  reader.save(`// nodes.sh\n${codeTitled(["operate/install.md"], "three local nodes")}`);
+  await nodes.run("source <(tail -n +2 nodes.sh) 2> nodes.log");
+  await untilSuccess(terminal, `${status} --check-all`);
+  await untilSuccess(terminal, `test $(${status} | grep -c '^n[123] *voter') = 3`);
+  await nodes.run(`${stop} && wait`);
+  await terminal.run(`! ${status}`);
 });
 
 /// Prints the ack of the event that each way to extend handles.
