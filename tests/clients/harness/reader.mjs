@@ -32,6 +32,18 @@ case $1 in
 esac
 `;
 
+/// Stands for Cargo in a clone, where it has only the debug build: any other profile or command fails.
+const CARGO = `#!/bin/sh
+[ -f Cargo.toml ] || exit 101
+mkdir -p target/debug && ln -sf "${resolve(BIN)}" target/debug/moim
+case $* in
+  build) ;;
+  "run -- "*) shift 2; exec target/debug/moim "$@" ;;
+  "run -q -- "*) shift 3; exec target/debug/moim "$@" ;;
+  *) exit 101 ;;
+esac
+`;
+
 /// Reason why no reader can work on this machine, or false.
 export function skipWithoutReader() {
   const missing = skipWithout("unshare", "nsenter", "script", "ip", "curl");
@@ -104,13 +116,21 @@ class Terminal {
 export class Reader {
   #terminals = [];
 
-  /// Starts a machine with `moim` on its PATH, which ends with the test `t`.
-  static async open(t) {
+  /// Starts a machine with `moim` on its PATH, which ends with the test `t`. With `inClone`, the machine has Cargo
+  /// instead of `moim`, and its terminals open in a clone of the repository.
+  static async open(t, { inClone = false } = {}) {
     const reader = new Reader();
     reader.folder = mkdtempSync(join(tmpdir(), "moim-test-reader-"));
     const [bin, home, tmp, up] = ["bin", "home", "tmp", "up"].map((name) => join(reader.folder, name));
     for (const folder of [bin, home, tmp]) mkdirSync(folder);
-    symlinkSync(resolve(BIN), join(bin, "moim"));
+    reader.startFolder = inClone ? join(home, "moim") : home;
+    if (inClone) {
+      mkdirSync(reader.startFolder);
+      writeFileSync(join(reader.startFolder, "Cargo.toml"), "");
+      writeFileSync(join(bin, "cargo"), CARGO, { mode: 0o755 });
+    } else {
+      symlinkSync(resolve(BIN), join(bin, "moim"));
+    }
     writeFileSync(join(bin, "npm"), NPM, { mode: 0o755 });
     reader.env = { PATH: `${bin}:${PATH}`, HOME: home, TMPDIR: tmp, SHELL: "/bin/sh", TERM: "dumb" };
     // The data of "moim dev" is in memory, so that a disk which other tests keep busy stalls no node.
@@ -131,11 +151,11 @@ export class Reader {
     return reader;
   }
 
-  /// Opens a terminal in the home folder.
+  /// Opens a terminal in the clone, or else in the home folder.
   terminal() {
     const namespaces = { net: "net", mount: "mnt", pid: "pid_for_children", ...(IS_ROOT ? {} : { user: "user" }) };
     const enter = Object.entries(namespaces).map(([flag, file]) => `--${flag}=/proc/${this.first.pid}/ns/${file}`);
-    const shell = `cd && stty -echo cols 130 && PS1='<exit $?>' exec bash --norc --noediting +H`;
+    const shell = `cd "${this.startFolder}" && stty -echo cols 130 && PS1='<exit $?>' exec bash --norc --noediting +H`;
     const args = [...enter, "--preserve-credentials", "script", "--quiet", "--flush", "--command", shell, "/dev/null"];
     const terminal = new Terminal(spawn("nsenter", args, { env: this.env }));
     this.#terminals.push(terminal);

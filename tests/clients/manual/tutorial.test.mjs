@@ -38,10 +38,16 @@ class Guide {
 }
 
 test("the tutorial works as printed", { skip }, async (t) => {
-  const reader = await Reader.open(t);
+  const reader = await Reader.open(t, { inClone: true });
   const page = new Guide(TUTORIAL);
   const printed = new PrintedOutput();
-  const [first, second, third] = [reader.terminal(), reader.terminal(), reader.terminal()];
+  const setUp = page.take("in each terminal").code;
+  async function openTerminal() {
+    const terminal = reader.terminal();
+    await terminal.run(setUp);
+    return terminal;
+  }
+  const [first, second, third] = [await openTerminal(), await openTerminal(), await openTerminal()];
   async function shows(terminals, outputs) {
     assert.equal(outputs.length, terminals.length, "each printed output is compared");
     for (const [nth, terminal] of terminals.entries()) await printed.awaitExcerpt(terminal, outputs[nth]);
@@ -86,7 +92,7 @@ test("the tutorial works as printed", { skip }, async (t) => {
   await first.interrupt();
   await third.run(`test ! -e ${folder}`);
 
-  const again = reader.terminal();
+  const again = await openTerminal();
   await again.start(page.take("terminal 1: start again").code);
   await again.until("the nodes are ready", (text) => text.includes("nodes are ready"));
   const room = await third.run(page.take("terminal 3: show").code);
@@ -137,16 +143,19 @@ for (const user of ["ada", "bob"]) {
 }
 console.log("both have joined");`;
 
-test("the README's commands print what it says, beside moim dev and two tabs", { skip }, async (t) => {
-  const [reader, printed, steps] = [await Reader.open(t), new PrintedOutput(), new Page("README.md").consoleCommands()];
+test("the README's commands print what it says, with two tabs and only its first build", { skip }, async (t) => {
+  const reader = await Reader.open(t, { inClone: true });
+  const [readme, printed] = [new Page("README.md"), new PrintedOutput()];
+  const [firstCommand] = readme.blocks[0].text.split("\n");
+  const steps = readme.consoleCommands();
   assert.ok(
-    steps.some(({ command }) => command === "moim rolling-restart") &&
+    steps.some(({ command }) => command.endsWith(" rolling-restart")) &&
       steps.some(({ command }) => /^curl .*\/v1\/state/.test(command)),
   );
   const [dev, tabs, terminal] = [reader.terminal(), reader.terminal(), reader.terminal()];
-  await dev.start("moim dev");
+  await dev.start(firstCommand);
   await dev.until("the nodes are ready", (text) => text.includes("nodes are ready"));
-  reader.save(TABS);
+  reader.save(TABS, "moim");
   await tabs.start("npm install socket.io-client\nnode tabs.mjs");
   await tabs.until("both tabs are in the room", (text) => text.includes("both have joined"));
   for (const { command, output } of steps) {
