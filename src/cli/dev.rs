@@ -383,9 +383,9 @@ async fn dev_cluster_instructions(
     let restart_example =
         if can_restart { format!("  {program} rolling-restart{admin_flag}\n") } else { String::new() };
     let enter_hint = if has_keyboard && can_upgrade {
-        "Enter upgrades all nodes in place: after a build they run the new binary, and no tab reconnects.\n"
+        "Press Enter to upgrade all nodes in place: they run your latest build, and no tab reconnects.\n"
     } else if has_keyboard && can_restart {
-        "Enter restarts the nodes one by one: after a build they run the new binary, and each tab recovers.\n"
+        "Press Enter to restart the nodes one by one: they run your latest build, and each tab recovers.\n"
     } else {
         ""
     };

@@ -12,11 +12,11 @@ const skip = skipWithoutReader();
 const withoutProc = (command) => `unshare --mount --uts sh -c 'mount -t tmpfs tmpfs /proc && ${command}'`;
 
 for (const [name, command, offer, outcome] of [
-  ["Enter upgrades the nodes of moim dev in place", "moim dev", /Enter upgrades/, /(node\d runs .*){3}/s],
+  ["Enter upgrades the nodes of moim dev in place", "moim dev", /Enter to upgrade/, /(node\d runs .*){3}/s],
   [
     "without /proc, Enter restarts the nodes of moim dev",
     withoutProc("exec moim dev"),
-    /Enter restarts/,
+    /Enter to restart/,
     /(stopped cleanly.*){3}All nodes were restarted/s,
   ],
 ]) {
