@@ -96,7 +96,7 @@ test("each page that a source file names exists", () => {
   );
 });
 
-const MANUAL_WORDS_MAX = 80_000;
+const MANUAL_WORDS_MAX = 72_000;
 const PRODUCTION_PATH_WORDS_MAX = 12_000;
 
 /// Counts words as `wc -w` does, including code and table punctuation.
