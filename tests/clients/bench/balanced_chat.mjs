@@ -3,46 +3,72 @@
 import { readdirSync } from "node:fs";
 import { Cluster } from "../harness/cluster.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
+import { rollingRestart } from "../harness/rolling_restart.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
-import { DEFAULT_DRAIN, addHistory, percentile, processorTime, sum, useTokens } from "./common.mjs";
+import {
+  DEFAULT_DRAIN,
+  RECOMMENDED_OPTIONS,
+  addHistory,
+  percentile,
+  processorTime,
+  startSending,
+  sum,
+  useTokens,
+} from "./common.mjs";
 import { SplitCrowd } from "./split_crowd.mjs";
 
 const ROOM_MEMBERS = 20;
 const SENDERS_PER_ROOM = 4;
 /** Every kind of client connects at the same rate, because batching makes connects cheaper at a higher one. */
 const CONNECTS_PER_SECOND = 300;
-const SEND_INTERVAL_MS = 5;
 /** Time for the clients to notice an event, and for the nodes to finish the work that it caused. */
 const SETTLE_MS = 2000;
 const RECOVERY_WAIT = { within: 180_000, every: 200 };
+
+/** Options for clients and a balancer that are set up as the manual recommends. */
+export const RECOMMENDED_SETUP = { client: RECOMMENDED_OPTIONS, balancer: { mode: "offered" } };
 
 const openFiles = ({ pid }) => readdirSync(`/proc/${pid}/fd`).length;
 const round = (number, digits = 0) => Number(number.toFixed(digits));
 const roundedPercentile = (numbers, share) => round(percentile(numbers, share) ?? 0);
 
-/**
- * Runs `work` with a `BalancedChat` whose clients are not connected yet, and returns its result. `balancer` has the options of
- * `Haproxy`, and `client` those of socket.io-client. `rate` is in messages per second.
- */
-export async function withBalancedChat({ clients, client, balancer, rate, history = 0, isLight = true }, work) {
+/** Does what `withBalancedClients` does, on a new cluster that holds `history` messages. */
+export async function withBalancedChat({ history = 0, ...options }, work) {
   const cluster = await Cluster.start({ settings: DEFAULT_DRAIN, encrypted: true, start: false });
-  let haproxy;
-  let crowd;
   try {
     const { key } = useTokens(cluster);
     for (const node of cluster.nodes) node.start();
     await cluster.allReady();
     await addHistory(cluster, history);
-    haproxy = await Haproxy.start(cluster, balancer);
+    return await withBalancedClients(cluster, { ...options, key }, work);
+  } finally {
+    await cluster.destroy();
+  }
+}
+
+/**
+ * Runs `work` with a `BalancedChat` whose clients are not connected yet, and returns its result. `balancer` has the options of
+ * `Haproxy`, and `client` those of socket.io-client. `rate` is in messages per second. The clients have tokens if there is a `key`.
+ */
+export async function withBalancedClients(cluster, { clients, client, balancer, rate, key, isLight = true }, work) {
+  const haproxy = await Haproxy.start(cluster, balancer);
+  let crowd;
+  try {
     const rooms = Math.ceil(clients / ROOM_MEMBERS);
     const senders = Math.min(rooms * SENDERS_PER_ROOM, clients);
     crowd = new SplitCrowd({ url: haproxy.url, clients, senders, rooms, key, isLight, ...client });
     return await work(new BalancedChat({ cluster, haproxy, crowd, clients, senders, rate }));
   } finally {
     crowd?.close();
-    await haproxy?.close();
-    await cluster.destroy();
+    await haproxy.close();
   }
+}
+
+/** Connects the clients of a `BalancedChat`, and measures a rolling restart. */
+export async function measureBalancedRestart(chat) {
+  await chat.connect();
+  const figures = await chat.measure(() => rollingRestart(chat.cluster));
+  return { ...figures, faults: sum(Object.values(await chat.faults())) };
 }
 
 class BalancedChat {
@@ -81,7 +107,7 @@ class BalancedChat {
     const { crowd, clients } = this;
     const began = performance.now();
     const cpuBefore = this.#generatorCpuMs();
-    const stopSending = this.#startSending();
+    const stopSending = startSending(this.rate, (nth) => this.#send(nth % this.senders));
     let eventMs;
     let pendingAcks;
     try {
@@ -117,20 +143,6 @@ class BalancedChat {
       failed_sends: this.#failedSends,
       duplicates: sum(await this.crowd.call("duplicates")),
       not_recovered: await this.crowd.count("notRecovered"),
-    };
-  }
-
-  /** Lets the senders take turns. Returns a function that stops them, and resolves to the results of `#send`. */
-  #startSending() {
-    const began = performance.now();
-    const sends = [];
-    const timer = setInterval(() => {
-      const due = ((performance.now() - began) / 1000) * this.rate;
-      while (sends.length < due) sends.push(this.#send(sends.length % this.senders));
-    }, SEND_INTERVAL_MS);
-    return () => {
-      clearInterval(timer);
-      return Promise.all(sends);
     };
   }
 

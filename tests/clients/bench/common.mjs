@@ -8,6 +8,17 @@ import { PATIENCE, eventually, sleep } from "../harness/wait.mjs";
 
 /** Settings that undo the harness's short drain. */
 export const DEFAULT_DRAIN = { "drain.delay": "1s", "drain.window": "10s" };
+/** The client options in `src/docs/chat/connect.md`. */
+export const RECOMMENDED_OPTIONS = {
+  transports: ["websocket", "polling", "websocket"],
+  tryAllTransports: true,
+  reconnectionDelay: 50,
+  retries: 10,
+  ackTimeout: 10_000,
+};
+/** Long enough for the snapshots and compactions that follow a large import. */
+const SETTLE_TIMEOUT_MS = 300_000;
+const SEND_INTERVAL_MS = 5;
 
 /// Processor time that a node has used, in milliseconds. Linux counts it in hundredths of a second.
 export function processorTime({ pid }) {
@@ -40,11 +51,29 @@ export const writtenBytes = (node) => procField(node, "io", "wchar");
 
 /// Waits until the nodes write almost nothing for longer than the interval of checkpoints.
 export function writesSettled(nodes) {
-  return eventually("the nodes have finished writing", async () => {
+  const isQuiet = async () => {
     const before = sum(nodes.map(writtenBytes));
     await sleep(5000);
     return sum(nodes.map(writtenBytes)) - before < 1 << 20;
-  });
+  };
+  return eventually("the nodes have finished writing", isQuiet, { within: SETTLE_TIMEOUT_MS });
+}
+
+/**
+ * Calls `send(0)`, `send(1)` and so on, `rate` times a second, however long the calls take. Returns a function that stops this, and
+ * resolves to their results.
+ */
+export function startSending(rate, send) {
+  const began = performance.now();
+  const sends = [];
+  const timer = setInterval(() => {
+    const due = ((performance.now() - began) / 1000) * rate;
+    while (sends.length < due) sends.push(send(sends.length));
+  }, SEND_INTERVAL_MS);
+  return () => {
+    clearInterval(timer);
+    return Promise.all(sends);
+  };
 }
 
 /** Makes a cluster that has not started yet require tokens. Returns the key that signs them. */
@@ -67,18 +96,4 @@ export async function addHistory(cluster, messages) {
     text: () => prose(100),
   });
   await writesSettled(cluster.nodes);
-}
-
-/**
- * Prints the ratios between the results of runs, and returns true if all are within their limits. Each limit is a row of: a figure,
- * the run that has it, the run that it is compared with, and the largest ratio.
- */
-export function checkRatios(results, limits) {
-  let areWithin = true;
-  for (const [figure, run, base, max] of limits.filter(([, run, base]) => results[run] && results[base])) {
-    const ratio = results[run][figure] / results[base][figure];
-    console.log(`${figure}, ${run} / ${base}: ${ratio.toFixed(2)}, limit ${max}`);
-    areWithin &&= ratio <= max;
-  }
-  return areWithin;
 }

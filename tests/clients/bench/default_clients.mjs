@@ -12,11 +12,12 @@
 //
 // The clients are socket.io-client with lightweight transports, or with its own under `--stock-transports`. The `generator` figures
 // are their CPU time. The round-robin balancer accepts 8,000 connections. MOIM_BIN names the moim to measure.
-import { parseArgs } from "node:util";
 import { moim } from "../harness/cli.mjs";
 import { rollingRestart } from "../harness/rolling_restart.mjs";
 import { withBalancedChat } from "./balanced_chat.mjs";
-import { checkRatios, sum } from "./common.mjs";
+import { CommandLine } from "./command_line.mjs";
+import { sum } from "./common.mjs";
+import { checkRatios } from "./runs.mjs";
 
 const CONFIGURATIONS = {
   websocket: { client: { transports: ["websocket"] }, balancer: { mode: "offered" } },
@@ -42,16 +43,13 @@ const LIMITS = [
 const FAULTS = ["failed_sends", "duplicates", "not_recovered", "in_place_disconnects"];
 const UPGRADE_TIMEOUT_MS = 300_000;
 
-const options = {
-  clients: { type: "string", default: "6000" },
-  rate: { type: "string", default: "300" },
-  "stock-transports": { type: "boolean" },
+const commandLine = new CommandLine({ clients: 6000, rate: 300, "stock-transports": false });
+const load = {
+  clients: commandLine.wholeNumber("clients"),
+  rate: commandLine.wholeNumber("rate"),
+  isLight: !commandLine.values["stock-transports"],
 };
-const { values, positionals } = parseArgs({ options, allowPositionals: true });
-const load = { clients: Number(values.clients), rate: Number(values.rate), isLight: !values["stock-transports"] };
-const names = positionals.length > 0 ? positionals : Object.keys(CONFIGURATIONS);
-const unknown = names.find((name) => !CONFIGURATIONS[name]);
-if (unknown) throw new Error(`there is no configuration ${unknown}: ${Object.keys(CONFIGURATIONS).join(", ")}`);
+const names = commandLine.choose("configuration", CONFIGURATIONS);
 
 function upgradeInPlace({ nodes }) {
   const admins = nodes.map(({ admin }) => `127.0.0.1:${admin}`).join();

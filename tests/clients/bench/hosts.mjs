@@ -1,8 +1,8 @@
 // Measures how long clients wait during the faults of `hosts/faults.mjs`, and prints a Markdown table.
-import { parseArgs } from "node:util";
 import { BALANCERS } from "../hosts/balancer.mjs";
 import { FAULTS } from "../hosts/faults.mjs";
 import { runInSandbox, skipWithoutHosts } from "../hosts/sandbox.mjs";
+import { CommandLine } from "./command_line.mjs";
 
 const USAGE = `node tests/clients/bench/hosts.mjs [OPTIONS] [FAULT…]     all faults unless some are named; A+B runs two at once
 
@@ -19,38 +19,21 @@ ${Object.entries(FAULTS)
   .map(([name, { what }]) => `  ${name.padEnd(23)}${what}`)
   .join("\n")}`;
 
-function refuse(reason) {
-  console.error(`hosts.mjs: ${reason}`);
-  process.exit(2);
-}
-
-const { values, positionals } = parseArgs({
-  allowPositionals: true,
-  options: {
-    balancer: { type: "string", default: "haproxy" },
-    "short-pings": { type: "boolean" },
-    seconds: { type: "string", default: "20" },
-    jobs: { type: "string", default: "1" },
-    "keep-logs": { type: "boolean" },
-    help: { type: "boolean" },
-  },
-});
-if (values.help) {
-  console.log(USAGE);
-  process.exit();
-}
-const [balancer, seconds, jobs] = [values.balancer, Number(values.seconds), Number(values.jobs)];
+const options = { balancer: "haproxy", "short-pings": false, seconds: 20, jobs: 1, "keep-logs": false };
+const commandLine = new CommandLine(options, { usage: USAGE });
+const { values, positionals } = commandLine;
+const [balancer] = commandLine.choose("balancer", BALANCERS, [values.balancer]);
+const seconds = commandLine.wholeNumber("seconds", 0);
+const jobs = commandLine.wholeNumber("jobs");
 const trials = (positionals.length > 0 ? positionals : Object.keys(FAULTS)).map((name) => name.split("+"));
 for (const faults of trials) {
-  for (const name of faults) {
-    if (!Object.hasOwn(FAULTS, name)) refuse(`there is no fault ${name}; --help lists them`);
-    if (faults.length > 1 && !FAULTS[name].combines) refuse(`${name} cannot be combined with another fault`);
+  for (const name of commandLine.choose("fault", FAULTS, faults)) {
+    if (faults.length > 1 && !FAULTS[name].combines)
+      commandLine.refuse(`${name} cannot be combined with another fault`);
   }
 }
-if (!Object.hasOwn(BALANCERS, balancer)) refuse(`--balancer is one of ${Object.keys(BALANCERS).join(", ")}`);
-if (!(seconds >= 0 && jobs >= 1)) refuse("--seconds is a number from 0, and --jobs one from 1");
 const missing = skipWithoutHosts(balancer);
-if (missing) refuse(missing);
+if (missing) commandLine.refuse(missing);
 
 /// Runs a trial, and returns its row.
 async function measure(faults) {

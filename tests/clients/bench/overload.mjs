@@ -10,7 +10,6 @@
 //
 // MOIM_BIN names the moim to measure.
 import { availableParallelism } from "node:os";
-import { parseArgs } from "node:util";
 import { Authority } from "../deploy/support/certificates.mjs";
 import { Backend } from "../harness/backend.mjs";
 import { Cluster } from "../harness/cluster.mjs";
@@ -18,7 +17,9 @@ import { Haproxy } from "../harness/haproxy.mjs";
 import { clientsThrough } from "../harness/stock_crowd.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
 import { Application } from "../workers/support/harness.mjs";
-import { checkRatios, metric, percentile, processorTime, sum, useTokens } from "./common.mjs";
+import { CommandLine } from "./command_line.mjs";
+import { metric, percentile, processorTime, sum, useTokens } from "./common.mjs";
+import { checkRatios } from "./runs.mjs";
 import { SplitCrowd } from "./split_crowd.mjs";
 import { startTlsClient } from "./tls_client.mjs";
 
@@ -43,8 +44,7 @@ const SCENARIOS = {
   workers: { setUp: useWorkers, workers: 2 },
 };
 
-const options = { clients: { type: "string", default: "6000" } };
-const { values, positionals } = parseArgs({ options, allowPositionals: true });
+const commandLine = new CommandLine({ clients: 6000 });
 
 // Each set-up configures the cluster, and returns what its clients need.
 
@@ -103,7 +103,7 @@ function startNodes(cluster) {
 
 async function startSystem(scenario, transports, cleanups) {
   const { setUp = useTokens, balancer = UNROUTED, workers = 0, share = 1 } = scenario;
-  const clients = Math.ceil(Number(values.clients) * share);
+  const clients = Math.ceil(commandLine.wholeNumber("clients") * share);
   const rooms = Math.ceil(clients / ROOM_MEMBERS);
   const cluster = await Cluster.start({ encrypted: true, start: false });
   const app = new Application(cluster);
@@ -165,7 +165,7 @@ async function run(scenario, transports) {
 }
 
 const failed = [];
-for (const name of positionals.length > 0 ? positionals : Object.keys(SCENARIOS)) {
+for (const name of commandLine.choose("scenario", SCENARIOS)) {
   const results = { websocket: await run(SCENARIOS[name], ["websocket"]), default: await run(SCENARIOS[name]) };
   console.log(name);
   console.table(results);

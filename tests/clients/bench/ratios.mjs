@@ -2,6 +2,7 @@
 // means that the newer program takes more.
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import { median } from "./common.mjs";
 
 const FIGURES = [
   ["connect", "cpu_seconds_per_1000_connects", "processor time of a connect, ms"],
@@ -27,12 +28,6 @@ function rounds(side, bench) {
     .trim()
     .split(/(?<=^\})\n/m);
   return objects.map((object) => JSON.parse(object));
-}
-
-function median(values) {
-  const sorted = values.toSorted((a, b) => a - b);
-  const middle = sorted.length >> 1;
-  return sorted.length % 2 ? sorted[middle] : (sorted[middle - 1] + sorted[middle]) / 2;
 }
 
 const cell = (value) => value.toPrecision(3).padStart(9);

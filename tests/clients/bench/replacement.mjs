@@ -4,18 +4,18 @@
 //   node bench/replacement.mjs [--history 1000000] [--clients 1000] [DEPLOY…]
 //
 // Default clients chat behind HAProxy. Every deploy uses only SIGTERM and /readyz. MOIM_BIN names the moim to measure.
-import { parseArgs } from "node:util";
 import { Fleet, HEALTH_CHECK } from "../harness/fleet.mjs";
 import { withBalancedChat } from "./balanced_chat.mjs";
-import { checkRatios, sum } from "./common.mjs";
+import { CommandLine } from "./command_line.mjs";
+import { sum } from "./common.mjs";
+import { checkRatios } from "./runs.mjs";
 
 const MESSAGES_PER_SECOND = 100;
 /** A new node has to copy the whole history. */
 const READY_WAIT = { within: 600_000, every: 100 };
 const GAP_RATIO_MAX = 1.5;
 
-const options = { history: { type: "string", default: "1000000" }, clients: { type: "string", default: "1000" } };
-const { values, positionals } = parseArgs({ options, allowPositionals: true });
+const commandLine = new CommandLine({ history: 1_000_000, clients: 1000 });
 
 const DEPLOYS = {
   async rolling_restart(fleet) {
@@ -40,9 +40,13 @@ const DEPLOYS = {
   },
 };
 
-const load = { clients: Number(values.clients), history: Number(values.history), rate: MESSAGES_PER_SECOND };
-const [base, ...others] = Object.keys(DEPLOYS);
-const replacements = positionals.length > 0 ? positionals : others;
+const load = {
+  clients: commandLine.wholeNumber("clients"),
+  history: commandLine.wholeNumber("history", 0),
+  rate: MESSAGES_PER_SECOND,
+};
+const [base] = Object.keys(DEPLOYS);
+const replacements = commandLine.choose("deploy", DEPLOYS).filter((name) => name !== base);
 const results = {};
 const faults = await withBalancedChat({ ...load, balancer: { check: HEALTH_CHECK } }, async (chat) => {
   const fleet = new Fleet(chat.cluster, chat.haproxy);

@@ -2,6 +2,7 @@
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { Server } from "socket.io";
+import { closeGradually } from "./close_gradually.mjs";
 
 const { PORT, RECOVERY, REDIS_URL } = process.env;
 const server = createServer((_, response) => response.end());
@@ -15,6 +16,7 @@ if (REDIS_URL) {
   io.adapter(RECOVERY ? createAdapter(redis) : createAdapter(redis, await connect()));
   // The ping waits until Redis has the sessions.
   once(process, "SIGTERM")
+    .then(() => RECOVERY && closeGradually(io))
     .then(() => io.close())
     .then(() => redis.ping())
     .then(() => process.exit());

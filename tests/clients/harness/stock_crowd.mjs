@@ -8,7 +8,8 @@ import { eventually, sleep } from "./wait.mjs";
 const CONCURRENT_CONNECTS = 20;
 const TOKEN_SECONDS = 3600;
 
-class Member {
+/** A stock client in one room, which records what it receives and how it reconnects. */
+export class Member {
   disconnects = 0;
   unacknowledged = 0;
   hasLostSession = false;
@@ -17,6 +18,7 @@ class Member {
   /** Milliseconds from each disconnect to the next connect. */
   gaps = [];
   #disconnectedAt;
+  #id;
 
   constructor(url, room, options) {
     this.room = room;
@@ -30,9 +32,10 @@ class Member {
       this.#disconnectedAt = performance.now();
     });
     this.socket.on("connect", () => {
+      this.#id ??= this.socket.id;
       if (this.disconnects === 0) return;
       this.gaps.push(performance.now() - this.#disconnectedAt);
-      this.hasLostSession ||= !this.socket.recovered;
+      this.hasLostSession ||= !this.socket.recovered || this.socket.id !== this.#id;
     });
   }
 

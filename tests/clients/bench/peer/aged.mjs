@@ -16,19 +16,27 @@ const CONCURRENCY = 500;
 /// Factor for `--seconds`, so that a measurement spans many checkpoints.
 const DURATION_FACTOR = 6;
 
-async function measureMessages({ nodes }, name, load, seconds) {
+export async function measureMessages({ nodes }, load, seconds) {
   const used = () => [sum(nodes.map(writtenBytes)), sum(nodes.map(processorTime)), processorTime(process)];
   const before = used();
-  const latencies = await underLoad(load, () => sleep(seconds * DURATION_FACTOR * 1000));
+  const latencies = await underLoad(load, () => sleep(seconds * 1000));
   const [bytes, cpu, clientCpu] = used().map((now, nth) => now - before[nth]);
   return {
-    [`${name}, messages a second`]: latencies.length / (seconds * DURATION_FACTOR),
-    [`${name}, ack, p99, ms`]: percentile(latencies, 0.99),
-    [`${name}, written for a message on a node, bytes`]: bytes / latencies.length / nodes.length,
-    [`${name}, CPU of a message, ms`]: cpu / latencies.length,
-    [`${name}, CPU of a message in the clients, ms`]: clientCpu / latencies.length,
+    rate: latencies.length / seconds,
+    ackP99Ms: percentile(latencies, 0.99),
+    bytesPerNode: bytes / latencies.length / nodes.length,
+    cpuMs: cpu / latencies.length,
+    clientCpuMs: clientCpu / latencies.length,
   };
 }
+
+const messageRows = (name, figures) => ({
+  [`${name}, messages a second`]: figures.rate,
+  [`${name}, ack, p99, ms`]: figures.ackP99Ms,
+  [`${name}, written for a message on a node, bytes`]: figures.bytesPerNode,
+  [`${name}, CPU of a message, ms`]: figures.cpuMs,
+  [`${name}, CPU of a message in the clients, ms`]: figures.clientCpuMs,
+});
 
 /// Restarts all nodes under the load, beside further clients that chat with each other. Fails if a message or a session is lost.
 async function measureRestart(cluster, load) {
@@ -52,7 +60,8 @@ async function measureRestart(cluster, load) {
   }
 }
 
-export async function measureAged(cluster, { seconds, roomCount, messages }) {
+/** Imports the history, and runs `work` with two loads for `underLoad`: a `steady` and a `saturating` one. Returns its result. */
+export async function withAgedRooms(cluster, { roomCount, messages }, work) {
   const [rooms, writers, prose, random] = [roomNames(roomCount), new Writers(), proseGenerator(), rng("rooms")];
   const saturating = { concurrency: CONCURRENCY, action: () => writers.send(random.pick(rooms), prose(CHARACTERS)) };
   const steady = { ...saturating, rate: STEADY_RATE };
@@ -65,13 +74,17 @@ export async function measureAged(cluster, { seconds, roomCount, messages }) {
     await writers.join(cluster.nodes, rooms);
     await writesSettled(cluster.nodes);
     await underLoad(steady, () => sleep(WARM_UP));
-    // The highest rate comes last, because it ages the empty cluster.
-    return {
-      ...(await measureMessages(cluster, "steady load", steady, seconds)),
-      ...(await measureRestart(cluster, steady)),
-      ...(await measureMessages(cluster, "highest rate", saturating, seconds)),
-    };
+    return await work({ steady, saturating });
   } finally {
     writers.close();
   }
+}
+
+export function measureAged(cluster, { seconds, ...sizes }) {
+  // The highest rate comes last, because it ages the empty cluster.
+  return withAgedRooms(cluster, sizes, async ({ steady, saturating }) => ({
+    ...messageRows("steady load", await measureMessages(cluster, steady, seconds * DURATION_FACTOR)),
+    ...(await measureRestart(cluster, steady)),
+    ...messageRows("highest rate", await measureMessages(cluster, saturating, seconds * DURATION_FACTOR)),
+  }));
 }

@@ -4,7 +4,7 @@ import { NO_USER_LIMITS } from "../../harness/aged.mjs";
 import { measureAcks } from "./ack_latency.mjs";
 
 /// Sends messages that are not measured, so that Node.js has compiled its hot paths.
-const warmUp = (stack) => stack.bench("fanout --sockets 10 --rate 2000 --seconds 2");
+export const warmUp = (stack) => stack.bench("fanout --sockets 10 --rate 2000 --seconds 2");
 
 const fanout = (title, sockets, rate, duration = 1) => ({
   title,

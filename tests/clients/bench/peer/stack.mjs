@@ -6,17 +6,32 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import { Cluster } from "../../harness/cluster.mjs";
+import { BIN, Cluster } from "../../harness/cluster.mjs";
 import { spawnGuarded } from "../../harness/guard.mjs";
 import { freePort } from "../../harness/ports.mjs";
 import { eventually } from "../../harness/wait.mjs";
 import { compile } from "../../hosts/command.mjs";
 import { addHistory, processorTime, sum } from "../common.mjs";
+import { startRedis } from "../redis.mjs";
 
-/// Settings that make Redis as durable as moim: a write is on disk before it is acknowledged.
-const DURABLE = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
+/**
+ * Runs `work` with a new stack, and returns its result. The stack is the peer that `command` starts. Without a command, it is a moim
+ * with `history` messages and the other options of `Cluster`. The logs are kept after a failure.
+ */
+export async function withStack({ name, command, generator = BIN, roundTrip, history = 0, ...options }, work) {
+  const stack = new Stack({ name, generator, roundTrip });
+  let keepLogs = true;
+  try {
+    await (command ? stack.startPeer(...command) : stack.startMoim(options, history));
+    const result = await work(stack);
+    keepLogs = false;
+    return result;
+  } finally {
+    await stack.stop({ keepLogs });
+  }
+}
 
-export class Stack {
+class Stack {
   folder = mkdtempSync(join(tmpdir(), "moim-bench-"));
   children = [];
   /// URLs of the three servers. The first is the leader, or the process beside Redis.
@@ -27,8 +42,8 @@ export class Stack {
     Object.assign(this, { name, generator, roundTrip });
   }
 
-  async startMoim(settings, history) {
-    const cluster = (this.cluster = await Cluster.start({ start: false, settings }));
+  async startMoim(options, history) {
+    const cluster = (this.cluster = await Cluster.start({ ...options, start: false }));
     for (const node of cluster.nodes) node.advertised = await this.delayed(node.peer);
     cluster.join = cluster.nodes.map(({ advertised }) => `127.0.0.1:${advertised}`);
     for (const node of cluster.nodes) node.start();
@@ -40,15 +55,8 @@ export class Stack {
 
   /// Starts a peer, whose last two arguments are its port and the URL of Redis.
   async startPeer(program, ...args) {
-    this.redis = await this.listen("redis-server", (port) => [
-      "--port",
-      port,
-      "--bind",
-      "127.0.0.1",
-      "--dir",
-      this.folder,
-      ...DURABLE,
-    ]);
+    this.redis = await startRedis(this.folder);
+    this.children.push(this.redis);
     const remote = await this.delayed(this.redis.port);
     for (const redisPort of [this.redis.port, remote, remote]) {
       const server = await this.listen(program, (port) => [...args, port, `redis://127.0.0.1:${redisPort}/`]);
