@@ -1,0 +1,101 @@
+// Stock clients with the recommended options, who chat in rooms and account for every delivery of every message.
+import { Member } from "../harness/stock_crowd.mjs";
+import { PATIENCE, eventually, within } from "../harness/wait.mjs";
+import { RECOMMENDED_OPTIONS, startSending, sum } from "./common.mjs";
+
+const ROOM_MEMBERS = 20;
+const CHARACTERS = 100;
+const CONCURRENT_CONNECTS = 20;
+/** Time for a delivery that a later message to the same room has overtaken. */
+const LATE_DELIVERY_WAIT = { within: 2000 };
+
+export class AuditedCrowd {
+  #members;
+  #rooms = new Map();
+  /** Each message by its text. `awaited` has the members that have not received it, and `waitMs` its longest wait so far. */
+  #messages = new Map();
+
+  constructor(url, count) {
+    const roomCount = Math.ceil(count / ROOM_MEMBERS);
+    this.#members = Array.from({ length: count }, (_, nth) => {
+      const room = `room-${nth % roomCount}`;
+      const member = new Member(url, room, { ...RECOMMENDED_OPTIONS, auth: { user: `user-${nth}` } });
+      this.#rooms.set(room, [...(this.#rooms.get(room) ?? []), member]);
+      member.socket.on("message", ({ text }) => {
+        const message = this.#messages.get(text);
+        if (message.awaited.delete(member)) message.waitMs = performance.now() - message.sentAt;
+      });
+      return member;
+    });
+  }
+
+  /** Connects the clients and joins their rooms. Each has then received a message, and so has an offset to recover from. */
+  async join() {
+    // A room's members connect in a row, so that the balancer spreads each room over all servers.
+    const remaining = [...this.#rooms.values()].flat().values();
+    const joinEach = async () => {
+      for (const member of remaining) {
+        member.socket.connect();
+        await within(PATIENCE, "a client joins", member.request("join", member.room));
+      }
+    };
+    await Promise.all(Array.from({ length: CONCURRENT_CONNECTS }, joinEach));
+    await this.#flushRooms();
+  }
+
+  /**
+   * Lets the clients take turns to send `rate` messages a second, during `event` and until all are connected again. Fails unless
+   * every message is acknowledged. A message has one delivery for each member of its room, including the sender. A wait lasts from
+   * the send to the ack or to a delivery, so a delivery that never happens has none. The counts of duplicates and of clients include
+   * earlier measurements.
+   */
+  async measure(rate, event) {
+    const members = this.#members;
+    const stopSending = startSending(rate, (nth) => this.#send(members[nth % members.length]));
+    let sending;
+    try {
+      await event();
+      await eventually("all clients are connected", () => members.every(({ socket }) => socket.connected));
+    } finally {
+      sending = stopSending();
+    }
+    const messages = await within(PATIENCE, "all messages are acknowledged", sending);
+    const failed = messages.find(({ error }) => error);
+    if (failed) throw failed.error;
+    await this.#flushRooms();
+    const missed = () => sum(messages.map(({ awaited }) => awaited.size));
+    await eventually("all deliveries", () => missed() === 0, LATE_DELIVERY_WAIT).catch(() => {});
+    const disconnected = members.filter(({ disconnects }) => disconnects > 0);
+    return {
+      deliveries: sum(messages.map(({ room }) => this.#rooms.get(room).length)),
+      missed: missed(),
+      duplicates: sum(members.map(({ duplicates }) => duplicates)),
+      disconnected: disconnected.length,
+      kept: disconnected.filter(({ hasLostSession }) => !hasLostSession).length,
+      longestWaitMs: messages.reduce((longest, { waitMs }) => Math.max(longest, waitMs), 0),
+    };
+  }
+
+  close() {
+    for (const { socket } of this.#members) socket.disconnect();
+  }
+
+  /** Resolves to the message's record once it is acknowledged or has failed with an `error`. */
+  async #send(member) {
+    const { room } = member;
+    const mid = String(this.#messages.size);
+    const text = mid.padEnd(CHARACTERS, "x");
+    const message = { room, awaited: new Set(this.#rooms.get(room)), sentAt: performance.now() };
+    this.#messages.set(text, message);
+    await member.request("message", { room, text, mid }).catch((error) => (message.error = error));
+    message.waitMs = performance.now() - message.sentAt;
+    return message;
+  }
+
+  /** Sends one more message to each room, and waits until all members have it. */
+  async #flushRooms() {
+    const sends = [...this.#rooms.values()].map(([member]) => this.#send(member));
+    const messages = await within(PATIENCE, "a message to each room is acknowledged", Promise.all(sends));
+    await eventually("every client receives messages", () => messages.every(({ awaited }) => awaited.size === 0));
+  }
+}

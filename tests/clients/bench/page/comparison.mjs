@@ -1,0 +1,55 @@
+// Compares the throughput and the costs of moim with those of `peer/node_chat.mjs`, under the clients of `moim bench`.
+import { NODE_CHAT } from "../peer/node_cluster.mjs";
+import { warmUp } from "../peer/scenarios.mjs";
+import { withStack } from "../peer/stack.mjs";
+import { count, figure } from "./markdown.mjs";
+
+const STEADY_RATE = 1000;
+const SMALL_ROOMS = `ramp --rooms 200 --members 5 --rate ${STEADY_RATE} --p99-ms 250`;
+const CONNECTS_PER_SECOND = 1000;
+
+const LOAD_ROWS = {
+  "Messages/s to 200 rooms of 5, p99 within 250 ms": ({ ramp }) => ramp.sustained_messages_per_second,
+  [`Delivery p99 at ${count(STEADY_RATE)} messages/s (ms)`]: ({ steady }) => steady[`at_${STEADY_RATE}_p99_ms`],
+  "Joins and leaves/s": ({ joins }) => joins.requests_per_second,
+  "CPU per join or leave, all processes (µs)": ({ joins }) => joins.cpu_seconds_per_1000_requests * 1000,
+  "CPU per join or leave, busiest process (µs)": ({ joins }) =>
+    joins.cpu_seconds_per_1000_requests * 1000 * joins.busiest_share,
+};
+
+/** Only one stack exists at a time. `history` applies to moim, because the peer keeps none. */
+async function measureBoth(history, work) {
+  return [
+    await withStack({ name: "moim", history }, work),
+    await withStack({ name: "node", command: NODE_CHAT }, work),
+  ];
+}
+
+async function measureLoad(stack, { seconds, stepSeconds, steps }) {
+  await warmUp(stack);
+  const steady = await stack.bench(`${SMALL_ROOMS} --steps 1 --seconds ${seconds}`);
+  await stack.bench(`rooms --seconds ${stepSeconds}`); // A warm-up.
+  const joins = await stack.bench(`rooms --seconds ${seconds}`);
+  // The ramp comes last, because it ends by overloading the servers.
+  const ramp = await stack.bench(`${SMALL_ROOMS} --steps ${steps} --seconds ${stepSeconds}`);
+  return { steady, joins, ramp };
+}
+
+export const comparison = {
+  title: "Comparison with Node.js and Redis",
+  summary: "throughput, joins and memory, beside Node.js with Redis Streams",
+  programs: ["redis-server"],
+  full: { history: 1_000_000, idleClients: 5000, seconds: 10, stepSeconds: 3, steps: 30, openFiles: 6000 },
+  quick: { history: 10_000, idleClients: 500, seconds: 1, stepSeconds: 1, steps: 2, openFiles: 2000 },
+  header: () => ["", "moim", "Node.js with Redis Streams", "Ratio"],
+  async run(sizes, addRow) {
+    const addComparison = (label, [ours, theirs]) =>
+      addRow(label, figure(ours), figure(theirs), (ours / theirs).toFixed(2));
+    const loads = await measureBoth(sizes.history, (stack) => measureLoad(stack, sizes));
+    for (const [label, select] of Object.entries(LOAD_ROWS)) addComparison(label, loads.map(select));
+    // Both sides get new processes, because used ones would reuse memory that they have freed.
+    const connect = `connect --sockets ${sizes.idleClients} --rate ${CONNECTS_PER_SECOND}`;
+    const memory = await measureBoth(0, async (stack) => (await stack.bench(connect)).kib_per_socket);
+    addComparison("Memory per idle client, all processes (KiB)", memory);
+  },
+};

@@ -1,0 +1,82 @@
+// scripts/bench.sh: its refusals, and its deploy section on a small scale. Nothing here depends on the machine's speed.
+import test from "node:test";
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { BIN } from "../harness/cluster.mjs";
+import { skipWithout } from "../harness/installed.mjs";
+
+const SCRIPT = fileURLToPath(new URL("../../../scripts/bench.sh", import.meta.url));
+const skip = skipWithout("redis-server", "haproxy");
+
+/** Runs the script after the shell commands in `before`. */
+function bench(args, { env, before = "" } = {}) {
+  const options = { env: { ...process.env, MOIM_BIN: BIN, ...env } };
+  return new Promise((resolve) => {
+    execFile("bash", ["-c", `${before}\nexec "$@"`, "bash", SCRIPT, ...args], options, (error, stdout, stderr) =>
+      resolve({ code: error ? error.code : 0, stdout, stderr }),
+    );
+  });
+}
+
+async function assertRefused(running, reason) {
+  const { code, stdout, stderr } = await running;
+  assert.match(stderr, reason);
+  assert.deepEqual({ code, stdout }, { code: 2, stdout: "" });
+}
+
+test("the deploy section shows that moim misses nothing and keeps every session", { skip }, async () => {
+  const { code, stdout, stderr } = await bench(["--quick", "deploy"]);
+  assert.equal(code, 0, stderr);
+  const [environment, heading, table] = stdout.trim().split("\n\n");
+  assert.match(environment, /^moim \d.*; \d{4}-\d\d-\d\d; .*, \d+ cores, \d+ GiB .*Node\.js \d.*Redis \d.*HAProxy \d/);
+  assert.equal(heading, "## Rolling restart and crash");
+  const [header, , ...rows] = table.split("\n").map((line) => line.slice(2, -2).split(" | "));
+  assert.deepEqual(header, ["60 clients, 100 messages/s", "moim", "Node.js with Redis Streams"]);
+  assert.deepEqual(
+    rows.map(({ length }) => length),
+    Array(8).fill(3),
+  );
+  const moim = Object.fromEntries(rows);
+  for (const event of ["Rolling restart", "Crash"]) {
+    assert.match(moim[`${event}: missed deliveries`], /^0 of [1-9]/);
+    assert.equal(moim[`${event}: duplicate deliveries`], "0");
+    assert.match(moim[`${event}: sessions kept`], /^([1-9]\d*) of \1$/);
+    assert.match(moim[`${event}: longest wait (ms)`], /^[\d,.]+$/);
+  }
+  const [, , peerSessions] = rows.find(([label]) => label === "Crash: sessions kept");
+  assert.match(peerSessions, /^0 of [1-9]/, "a killed Node.js server has stored no sessions");
+});
+
+test("a failed section is reported, and the next one still runs", { skip }, async (t) => {
+  // A failed section keeps its logs.
+  const TMPDIR = mkdtempSync(join(tmpdir(), "moim-test-bench-"));
+  t.after(() => rmSync(TMPDIR, { recursive: true }));
+  const { code, stdout } = await bench(["--quick", "deploy", "comparison"], {
+    env: { MOIM_BIN: "/bin/false", TMPDIR },
+  });
+  assert.equal(code, 1);
+  assert.match(stdout, /## Rolling restart and crash\n\n\*\*Failed:\*\* .+\n\n## Comparison .+\n\n\*\*Failed:\*\* /);
+});
+
+test("--help lists the sections", async () => {
+  const { code, stdout } = await bench(["--help"]);
+  assert.equal(code, 0);
+  assert.match(stdout, /^ {2}deploy .+\n {2}comparison .+\n {2}sizing /m);
+});
+
+test("an unknown section or option is refused", async () => {
+  await assertRefused(bench(["deploy", "speed"]), /^bench\.sh: there is no section speed; choose from deploy, /);
+  await assertRefused(bench(["--fast"]), /^bench\.sh: .*--fast/);
+});
+
+test("a missing program is refused with its package", async () => {
+  await assertRefused(bench(["sizing"], { env: { HAPROXY_BIN: "no-haproxy" } }), /apt-get install haproxy$/m);
+});
+
+test("a low limit of open files is refused", { skip }, async () => {
+  await assertRefused(bench(["sizing"], { before: "ulimit -n 512" }), /needs 20000 open files, but the limit is 512/);
+});
