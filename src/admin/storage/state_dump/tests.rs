@@ -90,8 +90,8 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
     }
 }
 
-/// Measures memory and latency while dumping a very large number of sessions. It runs for minutes; see
-/// `src/docs/reference/benchmarks.md#admin-http`.
+/// Measures memory and latency while dumping a very large number of sessions. It runs for minutes:
+/// `cargo test --release --lib measure_large_state_dump -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn measure_large_state_dump() {
