@@ -18,12 +18,13 @@ export class CommandLine {
    */
   constructor(options, { program = basename(process.argv[1]), usage = headerComment(process.argv[1]) } = {}) {
     this.program = program;
-    const declarations = Object.entries({ ...options, help: false }).map(([name, value]) => [
+    const declarations = Object.entries(options).map(([name, value]) => [
       name,
       value === false ? { type: "boolean" } : { type: "string", default: value?.toString() },
     ]);
+    const parserOptions = { ...Object.fromEntries(declarations), help: { type: "boolean", short: "h" } };
     try {
-      Object.assign(this, parseArgs({ allowPositionals: true, options: Object.fromEntries(declarations) }));
+      Object.assign(this, parseArgs({ allowPositionals: true, options: parserOptions }));
     } catch (error) {
       this.refuse(error.message);
     }

@@ -14,7 +14,7 @@ const { SECTIONS } = await import("./sections.mjs");
 const DEBIAN_PACKAGES = { cc: "gcc" };
 const USAGE = `scripts/bench.sh [OPTIONS] [SECTION…]     all sections unless some are named
 
-Measures the tables of src/docs/reference/benchmarks.md. All sections take about 15 minutes on two cores, which must be otherwise idle.
+Measures the tables of src/docs/reference/benchmarks.md. All sections take about 20 minutes on two cores, which must be otherwise idle.
 
   --quick      use small sizes, to try the script; the figures then mean little
   MOIM_BIN     a built moim; without it, a release is built
