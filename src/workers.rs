@@ -121,6 +121,10 @@ impl Workers {
         self.router().respond_to_operator(request, node_name)
     }
 
+    pub fn cut_all_sockets(&self) {
+        self.router().cut_all_sockets();
+    }
+
     /// Runs the router's periodic checks. Returns only if workers are disabled.
     pub async fn run(&self) {
         let mut tick = Ticker::new(TICK_INTERVAL);

@@ -178,6 +178,14 @@ impl Node {
         }
     }
 
+    /// Drops a stopped node's sockets and namespace patterns, which refer back to it and would keep its files open.
+    /// A seat is normally removed when its session's end is played, but that needs a quorum and a running player.
+    pub(super) fn break_reference_cycles(&self) {
+        self.disconnect_clients();
+        self.workers.cut_all_sockets();
+        self.sessions.transports.dynamic_namespaces.remove_patterns();
+    }
+
     /// A node must hold the cluster's single token to drain. Releases it once this node has restarted and is ready.
     fn release_drain_token(&self) {
         let Some(held) = self.store.read(|state| state.drain_token()) else { return };

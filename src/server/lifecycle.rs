@@ -209,7 +209,10 @@ impl RunningNode {
             player_task.abort();
             _ = player_task.await;
         }
-        node.sessions.transports.dynamic_namespaces.remove_patterns();
+        // In an upgrade or a rollback, the next process takes over the connections.
+        if is_final_exit {
+            node.break_reference_cycles();
+        }
         drop(store_runtime);
         tracing::info!("moim has stopped");
 

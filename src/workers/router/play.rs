@@ -59,6 +59,10 @@ impl Router {
     pub fn skip_to_snapshot(&mut self) {
         self.unlinked_sequences.clear();
         self.close_links_where("a snapshot replaced this node's state", |_| true);
+        self.cut_all_sockets();
+    }
+
+    pub fn cut_all_sockets(&mut self) {
         for id in self.tables.sockets.ids_where(|_| true) {
             self.cut_socket(id);
         }
