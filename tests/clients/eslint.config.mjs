@@ -26,7 +26,9 @@ export default [
   // These pass functions to the browser, which see the page's own names.
   {
     files: ["tests/clients/{page,dashboard}.test.mjs", "tests/clients/harness/browser.mjs"],
-    languageOptions: { globals: { ...globals.browser, band: "readonly", problemsOf: "readonly", socket: "readonly" } },
+    languageOptions: {
+      globals: { ...globals.browser, band: "readonly", problemsOf: "readonly", socket: "readonly", store: "readonly" },
+    },
   },
   // The scripts of a page share their names. `tsc` knows all of them, and finds those that do not exist.
   {

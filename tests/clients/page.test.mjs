@@ -63,10 +63,27 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
     for (const tab of [writer, reader]) {
       await eventually("all lines are there", async () => (await tab.texts()).length >= lines.length);
       assert.deepEqual(await tab.texts(), lines);
-      assert.deepEqual(tab.errors, []);
+      assert.deepEqual(tab.unexpectedErrors, []);
     }
     await writer.shows("#result", /^[23] moves, 0 messages lost, longest gap [\d.]+ m?s$/);
     assert.equal(await writer.focused(), "text");
+  });
+
+  await step("a line written during the WebSocket's closing handshake arrives once", async () => {
+    const room = unique("room");
+    const [tab, other] = [await open({ room }), await witness(room)];
+    await tab.page.evaluate(async () => {
+      await store.settled();
+      // The client library learns of the close only when the handshake has ended.
+      socket.io.engine.transport.ws.close();
+      document.querySelector("#text").value = "closing";
+      document.querySelector("#send").requestSubmit();
+    });
+    await tab.write(["after"]);
+    await other.next("message", ({ text }) => text === "after");
+    assert.deepEqual(heard(other, room), ["closing", "after"]);
+    await eventually("Chromium reports the dropped write", () => tab.errors.length > 0);
+    assert.deepEqual(tab.unexpectedErrors, []);
   });
 
   await step("the page works below a path of a balancer", async () => {
@@ -386,7 +403,7 @@ test("moim dev: the page has a node upgraded, restarted and killed, and nobody e
     await tab.shows("#result", /^2 moves, 0 messages lost, longest gap [\d.]+ m?s$/);
     const node = await tab.text("#node");
     await eventually("the other tab sees it move", async () => (await other.members()).Ada === node);
-    assert.deepEqual([tab.errors, other.errors], [[], []]);
+    assert.deepEqual([tab.unexpectedErrors, other.unexpectedErrors], [[], []]);
     const [dashboard] = await Promise.all([tab.context.waitForEvent("page"), tab.page.getByRole("link", { name: "Dashboard" }).click()]);
     await eventually("the dashboard", async () => (await dashboard.title()) === "moim dashboard");
 

@@ -5,6 +5,9 @@ import { eventually } from "./wait.mjs";
 
 const ARGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
 
+/// Chromium logs these when it is offline, and when the client library writes during a WebSocket's closing handshake.
+const DISCONNECT_ERRORS = /ERR_INTERNET_DISCONNECTED|^WebSocket is already in CLOSING or CLOSED state/;
+
 /// Path of the browser; undefined if there is none.
 export const CHROMIUM = findProgram("chromium") ?? findProgram("google-chrome");
 
@@ -26,6 +29,11 @@ export class Tab {
     await eventually("the room is there", () => tab.page.evaluate("current?.isLoaded"));
     tab.node = await tab.text("#node"); // where it began
     return tab;
+  }
+
+  /// The errors that a lost connection does not explain, for tests that disconnect the tab.
+  get unexpectedErrors() {
+    return this.errors.filter((error) => !DISCONNECT_ERRORS.test(error));
   }
 
   text(selector) {

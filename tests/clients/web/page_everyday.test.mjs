@@ -188,10 +188,7 @@ test(
         );
         assert.equal(outcome, "dan");
       });
-      assert.deepEqual(
-        [ada, bob].flatMap(({ errors }) => errors).filter((error) => !error.includes("ERR_INTERNET_DISCONNECTED")),
-        [],
-      );
+      assert.deepEqual([ada.unexpectedErrors, bob.unexpectedErrors], [[], []]);
     },
   ),
 );

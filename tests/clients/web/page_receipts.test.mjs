@@ -208,10 +208,7 @@ test(
         await eventually("the page", () => ada.page.evaluate("current.isLoaded"));
         await has(ada, ".text", ["stays"]);
       });
-      assert.deepEqual(
-        ada.errors.filter((error) => !error.includes("ERR_INTERNET_DISCONNECTED")),
-        [],
-      );
+      assert.deepEqual(ada.unexpectedErrors, []);
     },
   ),
 );

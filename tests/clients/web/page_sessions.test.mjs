@@ -35,14 +35,15 @@ async function assertKeepsUnsent(tab) {
 }
 
 /// Everything of the former user contains the word "private".
-async function assertNoTrace({ page, errors }, { storage = true } = {}) {
+async function assertNoTrace(tab, { storage = true } = {}) {
+  const { page } = tab;
   const texts = await page.locator("body > :not(script)").allTextContents();
   const stored = storage && (await page.evaluate("JSON.stringify(sessionStorage)"));
   assert.doesNotMatch(
     [...texts, page.url(), await page.title(), await page.inputValue("#text"), stored].join(),
     /private/,
   );
-  assert.deepEqual(errors, []);
+  assert.deepEqual(tab.unexpectedErrors, []);
 }
 
 test(
