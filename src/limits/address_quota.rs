@@ -10,6 +10,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::{IpAddr, Ipv6Addr},
     sync::Arc,
+    time::{Duration, Instant},
 };
 
 use parking_lot::{Mutex, MutexGuard};
@@ -48,7 +49,13 @@ struct QueueKey {
 struct AddressPermits {
     held: usize,
     /// Keyed by rank.
-    waiting: BTreeMap<u64, oneshot::Sender<QuotaPermit>>,
+    waiting: BTreeMap<u64, Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    sender: oneshot::Sender<QuotaPermit>,
+    since: Instant,
 }
 
 /// Dropping this returns the permit to its [`AddressQuota`].
@@ -93,7 +100,7 @@ impl AddressQuota {
             let (sender, receiver) = oneshot::channel();
             state.arrivals += 1;
             let rank = if self.0.is_newest_first { u64::MAX - state.arrivals } else { state.arrivals };
-            state.update_address(address, |entry| entry.waiting.insert(rank, sender));
+            state.update_address(address, |entry| entry.waiting.insert(rank, Waiter { sender, since: Instant::now() }));
             (receiver, rank)
         };
         let _waiter = WaiterGuard { pool: &self.0, address, rank };
@@ -105,6 +112,13 @@ impl AddressQuota {
     pub(crate) async fn hold_for_one_round(&self, address: IpAddr) {
         let _permit = self.acquire(address).await;
         tokio::task::yield_now().await;
+    }
+
+    /// How long the oldest waiter has been waiting. Zero if there is none.
+    pub(crate) fn queue_age(&self) -> Duration {
+        let state = self.0.state.lock();
+        let waiters = state.by_address.values().flat_map(|entry| entry.waiting.values());
+        waiters.map(|waiter| waiter.since).min().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     #[cfg(test)]
@@ -166,8 +180,8 @@ impl PermitPoolState {
 
     fn pop_fairest_waiter(&mut self) -> Option<(IpAddr, oneshot::Sender<QuotaPermit>)> {
         let address = self.waiting_addresses.first()?.address;
-        let (_, sender) = self.update_address(address, |entry| entry.waiting.pop_first())?;
-        Some((address, sender))
+        let (_, waiter) = self.update_address(address, |entry| entry.waiting.pop_first())?;
+        Some((address, waiter.sender))
     }
 }
 
