@@ -21,6 +21,8 @@
 #   balancer  10   6,000 default clients beside WebSocket-only ones, behind the shipped HAProxy file and round robin: their cost, an
 #                  upgrade in place, a crash and a rolling restart
 #   overload  45   6,000 stock clients behind HAProxy reconnect at once: after crashes and restarts, with TLS, a hook and workers
+#   company   25   2,000 users log in at once and load their rooms, then a rolling restart and a crash; also with ten times the rooms,
+#                  and with a tenth of the auth hook's capacity
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
 #   release   20   all stock clients against the optimised program, and its speed beside that of the last release
@@ -100,6 +102,15 @@ overload() {
   return "$status"
 }
 
+company() {
+  cargo build --release --locked && install_npm_packages || return
+  local status=0
+  MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/company.mjs || status=1
+  MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/company.mjs --rooms-per-user 600 || status=1
+  MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/company.mjs --hook-rate 10 || status=1
+  return "$status"
+}
+
 peer() { cargo clippy --locked -p moim-peer --all-targets -- -D warnings && cargo test --locked -p moim-peer; }
 
 fuzz() { scripts/fuzz.sh 20; }
@@ -122,7 +133,7 @@ systems() {
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 
-ALL_PARTS=(store clients kubernetes hosts soak aged crowd balancer overload peer fuzz release packaging systems)
+ALL_PARTS=(store clients kubernetes hosts soak aged crowd balancer overload company peer fuzz release packaging systems)
 parts=("$@")
 [ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do

@@ -9,7 +9,7 @@ import { Fetch, WebSocket } from "socket.io-client";
 import { CLOSE, TEXT, frame, parse } from "./raw.mjs";
 
 const END_OF_HEADERS = "\r\n\r\n";
-const WEBSOCKET_HEADERS = [
+export const WEBSOCKET_HEADERS = [
   "Connection: Upgrade",
   "Upgrade: websocket",
   "Sec-WebSocket-Version: 13",

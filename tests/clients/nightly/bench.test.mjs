@@ -1,4 +1,4 @@
-// Output of `moim bench`: each scenario on a small scale. Only values that do not depend on the machine's speed are
+// Output of `moim bench` and of the benchmark scripts, each on a small scale. Only values that do not depend on the machine's speed are
 // checked.
 import test from "node:test";
 import assert from "node:assert/strict";
@@ -107,6 +107,21 @@ test("bench-peer.sh delays the links of both stacks, and both recover sessions",
   assert.ok(Math.abs(moim / node / ratio - 1) < 0.02, stdout);
   assert.ok(row("recovered").every((figure) => figure > 0), stdout);
 });
+
+// The `company` part of scripts/nightly.sh runs these with 2,000 users, which needs an optimised build.
+const COMPANY_VARIANTS = {
+  "ten times the rooms": { users: 30, args: ["--rooms-per-user", "600"] },
+  "a tenth of the hook's capacity": { users: 200, args: ["--hook-rate", "10"] },
+};
+
+for (const [name, { users, args }] of Object.entries(COMPANY_VARIANTS)) {
+  test(`a company's logins end with ${name}`, async () => {
+    const script = fileURLToPath(new URL("../bench/company.mjs", import.meta.url));
+    const running = run(process.execPath, [script, "--quick", "--users", String(users), ...args]);
+    const { stdout } = await running.catch((error) => assert.fail(error.stdout + error.stderr));
+    assert.ok(stdout.includes(`| Users with an up-to-date store | ${users} | ${users} | ${users} |`), stdout);
+  });
+}
 
 test("a summary's ratio is the quotient of the medians beside it, and is empty without a figure", () => {
   const runs = [[1, 2], [2, 4], [4, 1]].map(([moim, node]) => ({ moim: { rate: moim }, node: { rate: node } }));

@@ -1,10 +1,11 @@
-// The counters behind the deploy table of scripts/bench.sh, against a server that makes known mistakes.
+// The counters behind the deploy and company tables of scripts/bench.sh, against servers that make known mistakes.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { Server } from "socket.io";
 import { AuditedCrowd } from "../bench/audited_crowd.mjs";
+import { Crowd } from "../bench/company/crowd.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const CLIENTS = 5;
@@ -42,4 +43,44 @@ test("the crowd counts missed deliveries, duplicates and lost sessions", async (
     return once(io, "connection");
   });
   assert.deepEqual({ disconnected, kept }, { disconnected: 1, kept: 0 });
+});
+
+test("the company's crowd retries a refusal, and counts missed deliveries and stray disconnects", async (t) => {
+  const http = createServer().listen(0, "127.0.0.1");
+  const io = new Server(http);
+  let refusals = 1;
+  io.on("connection", (socket) => {
+    const { user } = socket.handshake.auth;
+    const room = user === "user-0" ? "room-0" : "room-1";
+    socket.on("rooms", (_, ack) => {
+      if (refusals-- > 0) ack({ ok: false, error: { code: "unavailable", retry: true } });
+      else ack({ ok: true, rooms: [{ room, last: null, read: null, unread: 1 }] });
+    });
+    socket.on("history", (_, ack) => ack({ ok: true, messages: [], more: false }));
+    // Nobody receives the message.
+    socket.on("message", (_, ack) => ack({ ok: true, id: "00000000001" }));
+    socket.emit("ready", { user, recovered: false });
+  });
+  await once(http, "listening");
+  const crowd = new Crowd({ ports: [http.address().port], users: 2, roomsPerUser: 1 });
+  t.after(() => {
+    crowd.stopSending();
+    crowd.logOut();
+    return io.close();
+  });
+
+  crowd.arrive();
+  await eventually(
+    "both have loaded, and a message",
+    () => crowd.progress().settled === 2 && crowd.progress().acked > 0,
+  );
+  const { acked, undelivered } = crowd.audit();
+  assert.equal(undelivered, acked.length);
+
+  const [socket] = io.sockets.sockets.values();
+  socket.conn.close();
+  const [again] = await once(io, "connection");
+  await new Promise((resolve) => again.once("rooms", resolve));
+  const expected = { timeouts: 0, refusals: 1, reconnects: 1, lostSessions: 1, strayDisconnects: 1, presenceEvents: 0 };
+  assert.deepEqual(crowd.takeCounts(), expected);
 });

@@ -1,4 +1,4 @@
-// scripts/bench.sh: its refusals, and its deploy section on a small scale. Nothing here depends on the machine's speed.
+// scripts/bench.sh: its refusals, and its deploy and company sections on a small scale. Nothing here depends on the machine's speed.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -52,6 +52,30 @@ test("the deploy section shows that moim misses nothing and keeps every session"
   assert.match(peerSessions, /^0 of [1-9]/, "a killed Node.js server has stored no sessions");
 });
 
+test("in the company section, everybody loads their rooms and misses nothing in a restart and a crash", async () => {
+  const { code, stdout, stderr } = await bench(["--quick", "company"]);
+  assert.equal(code, 0, stdout + stderr);
+  const [, heading, table] = stdout.trim().split("\n\n");
+  assert.equal(heading, "## A company logs in");
+  const rows = table.split("\n").map((line) =>
+    line
+      .split("|")
+      .slice(1, -1)
+      .map((cell) => cell.trim()),
+  );
+  const cells = (label) => rows.find(([first]) => first === label).slice(1);
+  assert.deepEqual(cells("Users with a room list"), ["60", "", ""]);
+  assert.deepEqual(cells("Users with an up-to-date store"), ["60", "60", "60"]);
+  assert.deepEqual(cells("Disconnects from nodes in service"), ["0", "0", "0"]);
+  assert.deepEqual(cells("Failed readiness probes"), ["0", "0", "0"]);
+  assert.ok(Number(cells("Hook requests")[0]) >= 60, table);
+  const [, kept, reconnects] = cells("Sessions kept")[1].match(/^(\d+) of (\d+)$/);
+  assert.ok(Number(reconnects) >= 60 && kept === reconnects, table);
+  assert.equal(cells("Whole run: missed deliveries")[2], "0");
+  assert.match(cells("Whole run: acknowledged messages not stored")[2], /^0 of [1-9]/);
+  assert.match(cells("Target: ratio at most 2")[0], /^(not )?reached$/);
+});
+
 test("a failed section is reported, and the next one still runs", { skip }, async (t) => {
   // A failed section keeps its logs.
   const TMPDIR = mkdtempSync(join(tmpdir(), "moim-test-bench-"));
@@ -66,7 +90,7 @@ test("a failed section is reported, and the next one still runs", { skip }, asyn
 test("--help lists the sections", async () => {
   const { code, stdout } = await bench(["--help"]);
   assert.equal(code, 0);
-  assert.match(stdout, /^ {2}deploy .+\n {2}comparison .+\n {2}sizing /m);
+  assert.match(stdout, /^ {2}deploy .+\n {2}comparison .+\n {2}sizing .+\n {2}company /m);
 });
 
 test("an unknown section or option is refused", async () => {

@@ -5,6 +5,7 @@
 //   full, quick         its sizes, including the limit of `openFiles` that it needs
 //   header(sizes)       the first row of its table
 //   run(sizes, addRow)  measures, and passes the cells of each row to `addRow`
+import { company } from "./company.mjs";
 import { comparison } from "./comparison.mjs";
 import { deploy } from "./deploy.mjs";
 import { distant } from "./distant.mjs";
@@ -12,4 +13,4 @@ import { faults } from "./faults.mjs";
 import { sizing } from "./sizing.mjs";
 import { workers } from "./workers.mjs";
 
-export const SECTIONS = { deploy, comparison, sizing, distant, workers, faults };
+export const SECTIONS = { deploy, comparison, sizing, company, distant, workers, faults };
