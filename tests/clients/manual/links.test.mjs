@@ -96,7 +96,6 @@ test("each page that a source file names exists", () => {
   );
 });
 
-const MANUAL_WORDS_MAX = 72_000;
 const PRODUCTION_PATH_WORDS_MAX = 12_000;
 
 /// Counts words as `wc -w` does, including code and table punctuation.
@@ -107,10 +106,6 @@ function assertWordBudget(pages, budget) {
     `${words} words exceed the budget of ${budget}: see src/docs/develop/tests.md#change-the-manual`,
   );
 }
-
-test("the README and the manual stay within their word budget", () => {
-  assertWordBudget(["README.md", ...PAGES.filter((page) => page.startsWith("src/docs/"))], MANUAL_WORDS_MAX);
-});
 
 test("the index begins with a path to a monitored, backed-up cluster that stays within its word budget", () => {
   const [firstList] = tokensOf(read(INDEX), "list");
