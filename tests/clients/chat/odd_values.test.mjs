@@ -120,24 +120,29 @@ test(
   }),
 );
 
-test(
-  "what the last release has stored spoils no page, and is found by retries",
-  { skip: skipWithoutRelease(releases.at(-1)) },
-  withCluster({ nodes: 1, settings, start: false }, async ({ cluster }) => {
-    const [node] = cluster.nodes;
-    node.bin = unpack(releases.at(-1), cluster.folder);
-    node.start();
-    await cluster.ready(node);
-    const earlier = await member(node, "bob");
-    const { ada, id } = await storeOddValues(node);
-    for (const client of [earlier, ada]) client.close();
+/// The last release that passes odd values on unchanged.
+const LAST_WITHOUT_REPLACEMENTS = "b4b147f";
 
-    node.bin = BIN;
-    await cluster.restart(node);
-    await assertPagesAreReadable(node, await member(node, "bob"), id);
-    await assertOriginalsAreFound(node, id);
-  }),
-);
+for (const release of [LAST_WITHOUT_REPLACEMENTS, releases.at(-1)]) {
+  test(
+    `what ${release} has stored spoils no page, and is found by retries`,
+    { skip: skipWithoutRelease(release) },
+    withCluster({ nodes: 1, settings, start: false }, async ({ cluster }) => {
+      const [node] = cluster.nodes;
+      node.bin = unpack(release, cluster.folder);
+      node.start();
+      await cluster.ready(node);
+      const earlier = await member(node, "bob");
+      const { ada, id } = await storeOddValues(node);
+      for (const client of [earlier, ada]) client.close();
+
+      node.bin = BIN;
+      await cluster.restart(node);
+      await assertPagesAreReadable(node, await member(node, "bob"), id);
+      await assertOriginalsAreFound(node, id);
+    }),
+  );
+}
 
 test(
   "the auth hook gets readable JSON, and may quote half of an emoji in its refusal",

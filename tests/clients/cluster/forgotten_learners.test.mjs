@@ -7,11 +7,12 @@ import { Client } from "../harness/client.mjs";
 import { BIN, withCluster } from "../harness/cluster.mjs";
 import { filesWith } from "../harness/files.mjs";
 import { http } from "../harness/http.mjs";
-import { releases, skipWithoutRelease, unpack } from "../harness/releases.mjs";
+import { skipWithoutRelease, unpack } from "../harness/releases.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const settings = { "node.replace-after": "2s" };
-const RELEASE = releases.at(-1);
+/// The last release whose format level has neither vote transfers nor forgotten learners.
+const RELEASE = "b4b147f";
 const EXIT_REMOVED = 3;
 
 const forgottenNames = async (cluster, via) =>
@@ -75,7 +76,7 @@ describe("forgotten learners", () => {
   );
 
   test(
-    "a learner of a released version holds the level until the cluster opts in",
+    "a learner with a lower level holds the level until the cluster opts in",
     { skip: skipWithoutRelease(RELEASE) },
     withCluster({ settings, start: false }, async ({ cluster }) => {
       const fleet = new Fleet(cluster);

@@ -10,13 +10,14 @@ import { Client } from "../harness/client.mjs";
 import { withCluster } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
 import { freePort } from "../harness/ports.mjs";
-import { releases, skipWithoutRelease, unpack } from "../harness/releases.mjs";
+import { skipWithoutRelease, unpack } from "../harness/releases.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const FAKETIME = ["x86_64", "aarch64"]
   .map((arch) => `/usr/lib/${arch}-linux-gnu/faketime/libfaketimeMT.so.1`)
   .find(existsSync);
-const RELEASE = releases.at(-1);
+/// The last release whose format level has neither vote transfers nor forgotten learners.
+const RELEASE = "b4b147f";
 
 /// Each `prepare` starts a node, and gives it its fault.
 const UNFIT_NODES = {
@@ -210,7 +211,7 @@ describe("votes", () => {
   );
 
   test(
-    "no vote moves beside a released version",
+    "no vote moves beside a version without vote transfers",
     { skip: skipWithoutRelease(RELEASE) },
     withFleet({ start: false }, async ({ cluster, fleet }) => {
       const old = [...cluster.nodes];

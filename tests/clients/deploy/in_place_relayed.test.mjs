@@ -114,44 +114,48 @@ test(
   }),
 );
 
-const release = releases.at(-1);
-test(
-  `relayed WebSockets stay connected in an upgrade from ${release}, and recover from a downgrade`,
-  { skip: skipWithoutRelease(release) },
-  withCluster({ encrypted: true, start: false }, async ({ cluster }) => {
-    const [owner, front] = cluster.nodes;
-    const released = unpack(release, cluster.folder);
-    const install = (node, program) => {
-      symlinkSync(program, `${node.bin}.new`);
-      renameSync(`${node.bin}.new`, node.bin);
-    };
-    for (const node of cluster.nodes) {
-      node.bin = join(cluster.folder, `moim-of-${node.name}`);
-      install(node, released);
-      node.start();
-    }
-    for (const node of cluster.nodes) await cluster.ready(node);
+/// The last release that passes relayed WebSockets through loopback connections.
+const LAST_WITHOUT_PIPES = "b4b147f";
 
-    // After each upgrade, the clients of all earlier versions talk, and a further one connects in each direction.
-    const clients = [];
-    for (const node of [owner, owner, front, front, owner]) {
-      for (const [session, websocket] of [
-        [owner, front],
-        [front, owner],
-      ]) {
-        const client = await Client.ready(session.url, { user: unique("user"), ...through(websocket) });
-        await eventually("it has a WebSocket", () => client.manager.engine.transport.name === "websocket");
-        clients.push(client);
+for (const release of [LAST_WITHOUT_PIPES, releases.at(-1)]) {
+  test(
+    `relayed WebSockets stay connected in an upgrade from ${release}, and recover from a downgrade`,
+    { skip: skipWithoutRelease(release) },
+    withCluster({ encrypted: true, start: false }, async ({ cluster }) => {
+      const [owner, front] = cluster.nodes;
+      const released = unpack(release, cluster.folder);
+      const install = (node, program) => {
+        symlinkSync(program, `${node.bin}.new`);
+        renameSync(`${node.bin}.new`, node.bin);
+      };
+      for (const node of cluster.nodes) {
+        node.bin = join(cluster.folder, `moim-of-${node.name}`);
+        install(node, released);
+        node.start();
       }
-      install(node, BIN);
-      assert.deepEqual(await upgrade(node), [clients.length, 0], node.name);
-      await Promise.all(clients.map((client) => client.ok("join", unique("room"))));
-      clients.forEach(stayed);
-    }
+      for (const node of cluster.nodes) await cluster.ready(node);
 
-    install(owner, released);
-    await upgrade(owner);
-    for (const client of clients) await eventually("it is served", () => client.ok("rooms"));
-    assert.ok(clients.every(({ readies }) => readies.slice(1).every(({ recovered }) => recovered)));
-  }),
-);
+      // After each upgrade, the clients of all earlier versions talk, and a further one connects in each direction.
+      const clients = [];
+      for (const node of [owner, owner, front, front, owner]) {
+        for (const [session, websocket] of [
+          [owner, front],
+          [front, owner],
+        ]) {
+          const client = await Client.ready(session.url, { user: unique("user"), ...through(websocket) });
+          await eventually("it has a WebSocket", () => client.manager.engine.transport.name === "websocket");
+          clients.push(client);
+        }
+        install(node, BIN);
+        assert.deepEqual(await upgrade(node), [clients.length, 0], node.name);
+        await Promise.all(clients.map((client) => client.ok("join", unique("room"))));
+        clients.forEach(stayed);
+      }
+
+      install(owner, released);
+      await upgrade(owner);
+      for (const client of clients) await eventually("it is served", () => client.ok("rooms"));
+      assert.ok(clients.every(({ readies }) => readies.slice(1).every(({ recovered }) => recovered)));
+    }),
+  );
+}

@@ -15,8 +15,10 @@ import { RECONNECTED, assertEndings } from "./support/moves.mjs";
 const FIRST = "a7cd9a8";
 const LAST_WITHOUT_LISTS = "b4b147f";
 const NEWEST = listed.at(-1);
-/// The nightly run also takes the releases between the two.
-const RELEASES = process.env.MOIM_TEST_NIGHTLY ? listed.slice(listed.indexOf(FIRST)) : [FIRST, NEWEST];
+/// The nightly run also takes the releases between these.
+const RELEASES = process.env.MOIM_TEST_NIGHTLY
+  ? listed.slice(listed.indexOf(FIRST))
+  : [FIRST, LAST_WITHOUT_LISTS, NEWEST];
 const withEachRelease = (parts) => RELEASES.flatMap((release) => parts.map((part) => [release, part]));
 
 function unpackPackage(program, folder) {
@@ -157,22 +159,24 @@ test(
   }),
 );
 
-test(
-  "sockets move to and from the package of the newest release, and a failed move leaves no ghost",
-  { skip: skipWithoutRelease(NEWEST) },
-  withWorkers({ nodes: 1, start: false }, async ({ app, cluster }) => {
-    const released = { package: unpackPackage(await startRelease(cluster, NEWEST), cluster.folder) };
-    let worker = await app.start("presence", released);
-    const client = await app.connect("/", { auth: { user: "ada" } });
-    for (const config of [{ package: undefined }, released]) worker = await app.deploy(worker, config);
-    assert.deepEqual([await client.request("who"), client.history], [["ada"], ["new"]]);
+for (const release of [LAST_WITHOUT_LISTS, NEWEST]) {
+  test(
+    `sockets move to and from the package of ${release}, and a failed move leaves no ghost`,
+    { skip: skipWithoutRelease(release) },
+    withWorkers({ nodes: 1, start: false }, async ({ app, cluster }) => {
+      const released = { package: unpackPackage(await startRelease(cluster, release), cluster.folder) };
+      let worker = await app.start("presence", released);
+      const client = await app.connect("/", { auth: { user: "ada" } });
+      for (const config of [{ package: undefined }, released]) worker = await app.deploy(worker, config);
+      assert.deepEqual([await client.request("who"), client.history], [["ada"], ["new"]]);
 
-    worker = await app.deploy(worker, { package: undefined, failure: "restore" });
-    await client.hasHistory(...RECONNECTED);
-    assert.deepEqual(await client.request("who"), ["ada"]);
-    await worker.logged("The old worker may have run them too");
-  }),
-);
+      worker = await app.deploy(worker, { package: undefined, failure: "restore" });
+      await client.hasHistory(...RECONNECTED);
+      assert.deepEqual(await client.request("who"), ["ada"]);
+      await worker.logged("The old worker may have run them too");
+    }),
+  );
+}
 
 test(
   "a node of an older release is named in the lists, because it cannot report its sockets",
