@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use crate::{
     Feeds, NodeId, Result, Store, StoreConfig,
     backup::{ExportSelection, ExportSource, SurvivingNode},
-    command::{ExportRecord, Namespace, Room},
+    command::{EntryHead, ExportRecord, Namespace, Room, User},
     raft::Peer,
     resolver,
     state::{Node, State},
@@ -87,6 +87,14 @@ pub async fn prepare_online_count(store: &Store, ns: &Namespace, room: &Room) {
 
 pub fn count_online_members(state: &State, ns: &Namespace, room: &Room) -> usize {
     state.count_online_members(ns, room)
+}
+
+pub fn cached_newest_message(state: &State, ns: &Namespace, room: &Room) -> Option<EntryHead> {
+    state.cached_newest_message(ns, room)
+}
+
+pub fn cached_unread_count(state: &State, ns: &Namespace, user: &User, room: &Room) -> usize {
+    state.cached_unread_count(ns, user, room)
 }
 
 pub fn is_import_incomplete(state: &State, ns: &Namespace, room: &Room) -> bool {

@@ -237,6 +237,11 @@ pub fn room_entry_key(table: Table, ns: &Namespace, room: &Room, position: Posit
     TableKeyBuilder(per_room_key(table, ns, room)).push_number(position.0).finish()
 }
 
+/// The [`room_entries_key_prefix`] of a [`room_entry_key`].
+pub fn prefix_of_room_entry_key(key: &[u8]) -> &[u8] {
+    &key[..key.len().saturating_sub(size_of::<u64>())]
+}
+
 // The cluster.
 
 pub fn meta_row_key(name: &str) -> KeyBytes {

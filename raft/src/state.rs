@@ -72,7 +72,6 @@ pub use cluster::{
 };
 pub use command_cost::Growth;
 use command_events::EventFacts;
-use message::oldest_entry_cache::OldestEntryCache;
 pub use message::{
     deduplication::{MidRecord, MidSummary},
     import::ImportRecord,
@@ -86,6 +85,10 @@ pub use message::{
 };
 #[doc(hidden)]
 pub use message::{import::FUTURE_LEEWAY_MS, oldest_entry_cache::HISTORY_ENTRY_OVERHEAD_BYTES};
+use message::{
+    newest_message_cache::{self, NewestMessageCache},
+    oldest_entry_cache::OldestEntryCache,
+};
 pub use name_set::NameSet;
 pub use replay::member_notices::MemberNotice;
 use room::{conversation_activity_cache::ActivityCache, former_member_negative_cache::NeverLeftCache};
@@ -127,8 +130,9 @@ pub use crate::aliases::state::*;
 /// leader's clock must have been ahead.
 const CLOCK_RESET_THRESHOLD_MS: Stamp = 15_000;
 
-/// `kv` reports the keys that are created or deleted in these tables, so that the user index and the totals can follow.
-const WATCHED_TABLES: [&[u8]; 3] = [&user_index::INDEXED_TABLES, totals::ROOM_TABLES, totals::USER_TABLES];
+/// `kv` reports the keys that are created or deleted in these tables, for the user index, the totals and a cache.
+const WATCHED_TABLES: [&[u8]; 4] =
+    [&user_index::INDEXED_TABLES, totals::ROOM_TABLES, totals::USER_TABLES, newest_message_cache::CACHED_TABLES];
 
 /// The replicated state. All of it lives in `kv`; the other fields are decoded copies of rows, caches and buffers.
 #[derive(Debug)]
@@ -146,6 +150,7 @@ pub struct State {
     session_cache: SessionCache,
     never_left_cache: NeverLeftCache,
     oldest_cache: OldestEntryCache,
+    newest_cache: NewestMessageCache,
     activity_cache: ActivityCache,
     online_counts: OnlineCounts,
     /// Reusable buffer for encoding values, whose length is not known in advance.
@@ -168,6 +173,7 @@ impl Default for State {
             session_cache: SessionCache::default(),
             never_left_cache: NeverLeftCache::default(),
             oldest_cache: OldestEntryCache::default(),
+            newest_cache: NewestMessageCache::default(),
             activity_cache: ActivityCache::default(),
             online_counts: OnlineCounts::default(),
             scratch: Vec::new(),
@@ -270,6 +276,7 @@ impl State {
             let result = self.apply_command(proposer, command);
             let mut changed_by_command = self.kv.take_watched_keys();
             self.update_user_index(&changed_by_command);
+            self.newest_cache.invalidate(&changed_by_command);
             changed_by_batch.append(&mut changed_by_command);
             payers.split(self.kv.cost() - cost_before, &mut charge);
 

@@ -13,6 +13,7 @@ pub(super) mod import_keys;
 pub(super) mod message_changes;
 pub(super) mod message_changes_since;
 mod message_publishing;
+pub(super) mod newest_message_cache;
 pub(super) mod oldest_entry_cache;
 pub(super) mod operator_deletions;
 pub(super) mod page_size;

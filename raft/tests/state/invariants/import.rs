@@ -33,6 +33,7 @@ fn imported_messages_are_neither_unread_nor_replayed() {
     assert_eq!(s.history_texts("r"), ["+alice", "+bob", "i", "1", "i", "i", "2", "i"]);
     assert_eq!(s.replay_session("a", offset).unwrap(), ["r:1", "r:2"]);
     assert_eq!(s.state.unread_count(&test_ns(), &test_user("alice"), &test_room("r")), 2);
+    room_summary::assert_cached_summary_is_exact(&s.state, &test_room("r"), &["alice", "bob"]);
 }
 
 #[test]

@@ -108,6 +108,9 @@ impl RandomHistoryRun {
         assert_eq!((&copy.apply(&batch), copy.hash()), (&outcome, self.driver.state.hash()), "{command:?}");
         user_index::assert_user_index_is_exact(&copy);
         totals::assert_totals_are_exact(&copy);
+        for room in self.rooms() {
+            room_summary::assert_cached_summary_is_exact(&self.driver.state, &room, &USER_NAMES);
+        }
         match (command, outcome) {
             (Command::Publish { room, .. }, BatchOutcome::Applied(applied)) if applied[0].is_new_message() => {
                 self.message_ids.push((room, applied[0].position));

@@ -1,6 +1,41 @@
 //! Tests of a room's summary: its last message and unread counts as of an earlier position.
 
+use moim_raft::internal;
+
 use super::*;
+
+/// Compares what a room list reads through the cache with the rows. This also fills the cache.
+pub(super) fn assert_cached_summary_is_exact(state: &State, room: &Room, users: &[&str]) {
+    let ns = test_ns();
+    let newest = internal::cached_newest_message(state, &ns, room).map(|head| head.position);
+    assert_eq!(newest, state.newest_message(&ns, room));
+    for user in users.iter().copied().map(test_user) {
+        assert_eq!(internal::cached_unread_count(state, &ns, &user, room), state.unread_count(&ns, &user, room));
+    }
+}
+
+#[test]
+fn members_share_the_scan_for_their_unread_counts() {
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 500);
+    let room = test_room("r");
+    let names = ["ann", "bob", "bot"];
+    let [ann, _, bot] = names.map(|name| {
+        let session = s.open_session(name, name);
+        s.join(&session, "r");
+        session
+    });
+    // The bot's unread message moves beyond the cached ones, and is then trimmed.
+    s.publish(&ann, "r", "1");
+    for _ in 0..550 {
+        s.publish(&bot, "r", "1");
+        assert_cached_summary_is_exact(&s.state, &room, &names);
+    }
+    let bob = test_user("bob");
+    let (_, scanned_bytes) = s.state.metered(|state| state.unread_count(&test_ns(), &bob, &room));
+    let (unread, bytes) = s.state.metered(|state| internal::cached_unread_count(state, &test_ns(), &bob, &room));
+    assert_eq!(unread, 100);
+    assert!(bytes * 20 < scanned_bytes, "{bytes} of {scanned_bytes} bytes");
+}
 
 #[test]
 fn summary_leaves_out_later_messages_and_reads_a_bounded_number() {
