@@ -10,6 +10,7 @@
 //! | `read_barriers` | orders the results of reads with a seat's events |
 //! | `volatile_events` | events that bypass the log |
 //! | `typing_throttle` | rate-limits `typing` in crowded rooms |
+//! | `presence_budget` | rate-limits `online` and `offline`, and merges the excess into `moim:members` |
 //! | `expiry_queue` | queues and rate-limits `moim:expired` |
 //! | `seat_cleanup` | ends seats without a socket, and reports their sessions to the log |
 //! | `message_trace` | log lines that trace one message |
@@ -18,6 +19,7 @@ mod access_facts;
 mod expiry_queue;
 pub mod message_trace;
 pub mod player;
+mod presence_budget;
 pub mod read_barriers;
 mod seat_cleanup;
 pub mod seats;

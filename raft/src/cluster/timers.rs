@@ -43,8 +43,10 @@ const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
 /// Most lost sessions that one check scans for *away* users: online, but without any transport.
 const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_SESSIONS_PER_LOCK;
 const AWAY_USER_SCAN_SESSIONS_PER_LOCK: usize = 1000;
-/// Most users that one check declares offline. The rest follow later, so that rooms do not get all the events at once.
+/// Most users that one check declares offline, and most rooms that they may be in together. The rest follow later,
+/// because messages wait while the command is applied.
 const OFFLINE_USERS_PER_CHECK_MAX: usize = 1000;
+const OFFLINE_ROOMS_PER_CHECK_MAX: usize = 30_000;
 
 pub(crate) struct ClusterTimers {
     pub local: Arc<LocalNode>,
@@ -324,6 +326,14 @@ impl ClusterTimers {
     fn declare_users_offline(&self, leading: &mut LeaderTimers, now: Instant) {
         let mut offline = leading.away_users.held_at_least(self.presence_grace, now);
         offline.truncate(OFFLINE_USERS_PER_CHECK_MAX);
+        let mut rooms = 0;
+        offline.retain(|away| {
+            let has_capacity = rooms < OFFLINE_ROOMS_PER_CHECK_MAX;
+            if has_capacity {
+                rooms += self.replica.read(|state| state.rooms_of_user(&away.ns, &away.user).len());
+            }
+            has_capacity
+        });
         for away in &offline {
             // If this proposal gets lost, a later scan finds the user again.
             leading.away_users.forget(away);

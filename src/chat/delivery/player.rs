@@ -12,6 +12,7 @@
 //!   gives socket writers a moment to catch up (`session::backpressure`).
 //! - In a large room, events other than messages may be held for `SEAT_FLUSH_DELAY`, but are never reordered. In a
 //!   crowded (even larger) room, reactions may be held and merged for `REACTION_FLUSH_INTERVAL`.
+//! - Presence has a rate limit, beyond which it is merged and sent later (`presence_budget`).
 //! - Consecutive messages in the feed reach a large room as one burst. The burst is written before any other command is
 //!   played, and before a task that is waiting for one of the messages resumes.
 //! - Every seat is evicted if the cluster declares this node down, or a snapshot makes its state skip entries.
@@ -58,6 +59,7 @@ pub async fn play(
     loop {
         if stop_position.is_some_and(|position| player.played >= position) {
             // This is an upgrade in place. Clients stay connected, so no replay would bring them the held events.
+            seats.announce_all_presence(player.played, &mut player.fanout);
             player.fanout.flush_reactions();
             break;
         }
@@ -67,6 +69,7 @@ pub async fn play(
             () = sleep_until_due(player.seat_flush_due) => player.flush_seats().await,
             () = sleep_until_due(player.reactions_due()) => player.flush_reactions().await,
             () = sleep_until_due(player.expiry_due()) => player.announce_expiry().await,
+            () = sleep_until_due(player.presence_due()) => player.announce_presence().await,
             item = feed.recv() => match item {
                 Some(item) => player.play_item(item, &feed).await,
                 None => break,
@@ -202,6 +205,16 @@ impl<'a> Player<'a> {
     async fn announce_expiry(&mut self) {
         let pause = self.seats.announce_next_expiry(self.played, &mut self.fanout);
         self.next_expiry = Instant::now() + pause;
+        self.schedule_seat_flush();
+        self.wait_for_capacity().await;
+    }
+
+    fn presence_due(&self) -> Option<Instant> {
+        self.seats.deferred_presence_due().map(Instant::from_std)
+    }
+
+    async fn announce_presence(&mut self) {
+        self.seats.announce_due_presence(self.played, &mut self.fanout);
         self.schedule_seat_flush();
         self.wait_for_capacity().await;
     }

@@ -8,6 +8,7 @@
 mod fanout;
 mod message_changes;
 mod play;
+mod presence;
 mod room_summaries;
 mod stored_broadcasts;
 mod tables;
@@ -29,8 +30,8 @@ use prometheus::IntCounter;
 pub use self::fanout::FanoutWriter;
 use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
 use super::{
-    expiry_queue::ExpiryQueue, read_barriers::ReadBarriers, typing_throttle::TypingThrottle,
-    user_patterns::UserPatternScope,
+    expiry_queue::ExpiryQueue, presence_budget::PresenceBudget, read_barriers::ReadBarriers,
+    typing_throttle::TypingThrottle, user_patterns::UserPatternScope,
 };
 use crate::{
     auth::Rights,
@@ -57,6 +58,7 @@ pub struct Seats {
     pub(crate) clients: Clients,
     typing: Mutex<TypingThrottle>,
     expiries: Mutex<ExpiryQueue>,
+    presence: Mutex<PresenceBudget>,
     /// Used to read the room summaries for events. If `None`, events carry no summary.
     store: Option<Store>,
     /// True if clients receive other users' read marks.
@@ -70,13 +72,14 @@ impl Seats {
         Self {
             node,
             queue_bytes_max,
-            encoder,
+            encoder: encoder.with_separate_mark(),
             slow_consumers: metrics.slow_consumers_counter(),
             delivered: metrics.delivered_messages_counter(),
             tables: Mutex::default(),
             clients: Clients::default(),
             typing: Mutex::default(),
             expiries: Mutex::default(),
+            presence: Mutex::new(PresenceBudget::new(Instant::now())),
             store: None,
             has_receipts: false,
             user_patterns: UserPatternScope::Everybody,
@@ -142,6 +145,11 @@ impl Seats {
     /// The rooms whose events a seat receives.
     pub fn rooms(&self, epoch: &SessionEpoch) -> HashSet<Room> {
         self.read_seat_rooms(epoch, |record| record.rooms.received_rooms().cloned().collect()).unwrap_or_default()
+    }
+
+    /// The number of a seat's memberships and session-only joins.
+    pub(crate) fn count_rooms(&self, epoch: &SessionEpoch) -> usize {
+        self.read_seat_rooms(epoch, |record| record.rooms.member_of.len() + record.rooms.entered.len()).unwrap_or(0)
     }
 
     /// A seat's access facts for a room, at the played position.

@@ -15,6 +15,9 @@ use crate::{
 
 /// Maximum number of member rows that one replay reads: once for presence, and once for receipts.
 const MEMBER_SCAN_ROWS: u64 = 10_000;
+/// A user's change is replayed once for each shared room. A session that has missed more than this, as in a wave of
+/// logins, fetches the members instead.
+const SHARED_ROOM_NOTICES_MAX: usize = 1000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberNotice {
@@ -115,13 +118,18 @@ impl NoticeCollector<'_> {
     fn add_presence_in_shared_rooms(&mut self, changes: &[(Position, User)], rooms: &BTreeMap<&str, MissedRoom>) {
         let state = self.state;
         let Session { ns, user: own_user, .. } = self.session;
+        let mut missed = Vec::new();
         for (at, user) in changes.iter().filter(|(_, user)| user != own_user) {
             let joined = state.joined_rooms(ns, user);
             let conversation = state.conversation_of(ns, own_user, user);
             let names = joined.names().chain(conversation.as_ref().map(Room::as_str));
-            for room in names.filter_map(|name| rooms.get(name)) {
-                self.add_presence(*room, user, *at);
+            missed.extend(names.filter_map(|name| rooms.get(name)).map(|room| (*room, user, *at)));
+            if missed.len() > SHARED_ROOM_NOTICES_MAX {
+                return rooms.values().for_each(|room| self.add_outdated(*room));
             }
+        }
+        for (room, user, at) in missed {
+            self.add_presence(room, user, at);
         }
     }
 
@@ -157,9 +165,7 @@ impl NoticeCollector<'_> {
         let mut remaining = MEMBER_SCAN_ROWS;
         for room in rooms {
             if room.members > remaining {
-                // The notice has no position of its own, so it takes the first position that the session missed.
-                let first_missed = Position(room.since.0 + 1);
-                self.add_if_missed(room, first_missed, MemberNotice::Outdated { members: room.members });
+                self.add_outdated(room);
                 continue;
             }
             remaining -= room.members;
@@ -168,6 +174,12 @@ impl NoticeCollector<'_> {
                 visit(self, room, user);
             }
         }
+    }
+
+    fn add_outdated(&mut self, room: MissedRoom) {
+        // The notice has no position of its own, so it takes the first position that the session missed.
+        let first_missed = Position(room.since.0 + 1);
+        self.add_if_missed(room, first_missed, MemberNotice::Outdated { members: room.members });
     }
 
     fn add_if_missed(&mut self, room: MissedRoom, at: Position, notice: MemberNotice) {

@@ -22,7 +22,7 @@ use crate::{
     },
     keys::{self, Table},
     level,
-    state::{State, session::Session},
+    state::{Conversation, State, session::Session},
 };
 
 #[derive(Clone, Copy)]
@@ -50,10 +50,9 @@ impl State {
     pub fn rooms_notified_of_presence(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         let is_small =
             |room: &Room| self.room(ns, room).is_some_and(|record| record.members <= self.limits.presence_limit);
-        self.rooms_of_user(ns, user)
-            .into_iter()
-            .filter(|room| is_small(room) && self.is_visible_in(ns, room, user))
-            .collect()
+        // A member is visible in any ordinary room. Skipping that lookup halves the cost of a login.
+        let is_visible = |room: &Room| !Conversation::has_room_name_prefix(room) || self.is_visible_in(ns, room, user);
+        self.rooms_of_user(ns, user).into_iter().filter(|room| is_small(room) && is_visible(room)).collect()
     }
 
     /// The users of these lost sessions that are away, without duplicates.

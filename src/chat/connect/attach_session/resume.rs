@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use moim_raft::{
     command::{Position, SessionEpoch, User},
-    state::Session,
+    state::{MemberNotice, Session, State, replay::ReplayNotices},
 };
 use tokio::time::timeout;
 
@@ -14,7 +14,7 @@ use crate::{
     client::Transport,
     session::{
         connect_error::TransientFailure,
-        offsets::EventEncodings,
+        offsets::{self, EventEncodings},
         pid_hashes,
         resume::{AttachedSeat, Recovery, ReplayFailure, ResumeOutcome, ResumeRequest},
         seat::Seat,
@@ -78,7 +78,7 @@ impl Recovery for ChatRecovery<'_> {
             return self.read_and_encode(seat, offset);
         }
         let budget = self.chat.budget_of(&seat.user);
-        let Ok(_reading) = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_read()).await else {
+        let Ok(_reading) = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_replay()).await else {
             self.chat.release_seat(seat);
             return Err(ReplayFailure::Transient(READS_TOO_MUCH));
         };
@@ -90,8 +90,22 @@ impl ChatRecovery<'_> {
     fn read_and_encode(&self, seat: &Seat, offset: Position) -> Result<Vec<EventEncodings>, ReplayFailure> {
         let chat = self.chat;
         let budget = chat.budget_of(&seat.user);
-        let (missed, notices) = budget
+        let (missed, mut notices) = budget
             .read_state(&chat.store, |state| chat.sessions.read_replay(state, seat, offset, chat.seats.has_receipts))?;
+        if self.client.offset.as_deref().is_some_and(offsets::is_marked) {
+            budget.read_state(&chat.store, |state| replace_presence_notices(state, seat, offset, &mut notices));
+        }
         Ok(chat.encode_replay_events(seat, self.client, &missed, &notices))
+    }
+}
+
+/// Tells a client that may lack presence changes from before its offset to fetch the members of each room again.
+fn replace_presence_notices(state: &State, seat: &Seat, offset: Position, notices: &mut ReplayNotices) {
+    notices.members.retain(|(_, _, notice)| !matches!(notice, MemberNotice::Presence { .. }));
+    for room in &seat.rooms {
+        let members = state.room(&seat.ns, room).map_or(0, |record| record.members);
+        if members <= state.limits().presence_limit {
+            notices.members.push((offset, room.clone(), MemberNotice::Outdated { members }));
+        }
     }
 }

@@ -19,6 +19,13 @@ use crate::{
 /// Events are held if they go to at least this many local seats.
 const LARGE_ROOM_SEATS_MIN: usize = 32;
 const BURST_BYTES_MAX: usize = 32 << 10;
+/// An event that is written alone takes about this many times as long as one in a burst.
+const UNHELD_EVENT_COST: u64 = 4;
+
+/// The work of writing an event to this many seats, in units of one event in a burst.
+pub(super) fn write_cost(seats: usize) -> u64 {
+    if seats >= LARGE_ROOM_SEATS_MIN { seats as u64 } else { seats as u64 * UNHELD_EVENT_COST }
+}
 
 #[derive(Default)]
 pub struct FanoutWriter {
@@ -109,7 +116,14 @@ impl FanoutWriter {
 
     /// Writes a replayable event without an offset, because handlers written for earlier versions expect one argument.
     pub(super) fn write_without_offset(&mut self, seats: Vec<Arc<Seat>>, event: &EncodedEvent) {
-        for seat in &seats {
+        self.request_offsets(&seats);
+        let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_unlogged } else { Seat::write_unlogged };
+        self.write_to_seats(seats, |seat| write(seat, event));
+    }
+
+    /// Includes these seats in the next [`FanoutWriter::write_offsets`].
+    pub(super) fn request_offsets(&mut self, seats: &[Arc<Seat>]) {
+        for seat in seats {
             if !seat.wants_offsets() {
                 continue;
             }
@@ -118,8 +132,6 @@ impl FanoutWriter {
                 self.stale_offsets.push(seat.clone());
             }
         }
-        let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_unlogged } else { Seat::write_unlogged };
-        self.write_to_seats(seats, |seat| write(seat, event));
     }
 
     /// If any of the held events is a message, flushes all of them.

@@ -5,8 +5,7 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use moim_raft::command::{
-    AttachedSession, Effect, Namespace, Position, Room, RoomEntry, RoomEntryBody, SessionEpoch, Sid, Stamp,
-    UnseatReason, User,
+    AttachedSession, Effect, Namespace, Position, Room, RoomEntry, RoomEntryBody, SessionEpoch, Sid, UnseatReason, User,
 };
 
 use super::{
@@ -31,9 +30,7 @@ impl Seats {
             Effect::Entry { ns, room, entry } => self.play_room_entry(&ns, &room, &entry, fanout),
             Effect::Expired { ns, room, floor } => self.queue_expiry(ns, room, floor),
             Effect::Presence { ns, user, rooms, online, seen } => {
-                for room in rooms.iter() {
-                    self.play_presence(&ns, room, &user, online, seen, fanout);
-                }
+                self.play_presence(&ns, rooms, &user, online, seen, fanout)
             }
             Effect::Changed { ns, room, position: changed_at, change } => {
                 self.play_message_change(&ns, &room, changed_at, &change, fanout)
@@ -229,21 +226,5 @@ impl Seats {
         } else {
             fanout.write_non_message(seats, &event);
         }
-    }
-
-    fn play_presence(
-        &self,
-        ns: &Namespace,
-        room: &Room,
-        user: &User,
-        online: bool,
-        seen: Option<Stamp>,
-        fanout: &mut FanoutWriter,
-    ) {
-        let seats = self.in_room(ns, room);
-        if seats.is_empty() {
-            return;
-        }
-        fanout.write_without_offset(seats, &server_events::presence(room, user, online, seen));
     }
 }

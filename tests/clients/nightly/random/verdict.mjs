@@ -192,7 +192,7 @@ class Walk {
     else if (event === "message" && text?.key !== known.text.key) this.no(`${id} is another text than in the list`);
     else if (!this.mine.has(id)) this.no(`${event} ${id} of ${room} is not for ${this.user}`);
     const offset = args.length > 1 ? args.at(-1) : undefined;
-    if (this.member.csr ? !/^m1\..{4}\./.test(offset) || !offset.endsWith(id) : offset !== undefined) this.no(`${id} came with the offset ${offset}`);
+    if (this.member.csr ? !/^[mp]1\..{4}\./.test(offset) || !offset.endsWith(id) : offset !== undefined) this.no(`${id} came with the offset ${offset}`);
     this.got.add(id);
     if (id > this.last) this.last = id;
   }
