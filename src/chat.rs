@@ -12,6 +12,7 @@
 //! | `app` | calls the application's handlers |
 //! | `delivery` | the player, which writes the log's effects to each socket's outgoing queue (its *seat*) |
 //! | `wire` | payloads, events and refusals as JSON |
+//! | `read_queue` | limits how many reads the node runs at a time |
 //! | `budget` | limits how much each user may store and read |
 //!
 //! | a client sends | the chat |
@@ -64,6 +65,7 @@ pub mod connect;
 pub(crate) mod delivery;
 pub(crate) mod external;
 mod owner;
+mod read_queue;
 pub(crate) mod request;
 pub(crate) mod wire;
 
@@ -113,6 +115,7 @@ pub struct ChatState {
     pub seats: Arc<Seats>,
     /// The budget of each user.
     pub growth: UserBudgets,
+    pub(crate) reads: read_queue::ReadQueue,
     /// Read marks that are not in the log yet.
     pub marks: PendingReadMarks,
     /// The application's handlers.

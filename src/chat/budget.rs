@@ -10,9 +10,10 @@
 //!
 //! Invariants:
 //! - A command reserves its expected cost until it is applied, so a user overshoots by about one command on a single
-//!   node, or by the commands in flight across several. Reservations are capped, so that other users never queue behind
-//!   many commands.
-//! - A user runs one query or replay at a time per node, and the next starts only when the last is paid for.
+//!   node, or by the commands in flight across several.
+//! - Writers take turns. The users with commands in flight get equal shares of the node's [`WRITE_WINDOW_BYTES`], so the
+//!   queues on the way to the player stay short. A user with none in flight never waits for the others.
+//! - A user runs one query and one replay at a time per node, and the next starts only when the last is paid for.
 //! - Budgets are not replicated. They outlive connections, but are reset when the node restarts.
 
 mod table;
@@ -49,6 +50,10 @@ const RESERVED_ROW_BYTES: u64 = 1536;
 const AVERAGED_COMMANDS: u64 = 16;
 /// A user's next command waits once this many bytes are reserved.
 const RESERVED_BYTES_MAX: u64 = 1 << 20;
+/// What all users of a node may reserve together: about 2,000 short messages, which keep the Raft pipeline full.
+const WRITE_WINDOW_BYTES: u64 = 3 << 20;
+/// A command also reserves this fraction of its size for each local recipient, for the player's work.
+const RECIPIENT_SIZE_DIVISOR: u64 = 4;
 /// Commands that replace something may exceed the storage budget by 1/8, so that a full room still accepts messages.
 const OVERDRAFT_DIVISOR: u64 = 8;
 /// Bytes that each command may read without charge. `limits.events` bounds ordinary commands.
@@ -82,9 +87,13 @@ pub(crate) struct UserBudget {
     /// Expected cost of the commands in flight.
     reserved: AtomicU64,
     reservation_released: Notify,
+    /// The number of this node's users that have commands in flight.
+    writers: Arc<AtomicU64>,
     // These locks are fair, so the user's connections are served in order of arrival.
     admitting: Mutex<()>,
-    reading: Mutex<()>,
+    querying: Mutex<()>,
+    attaching: Mutex<()>,
+    replaying: Mutex<()>,
     pub backend_requests: Semaphore,
 }
 
@@ -102,9 +111,6 @@ enum Admission {
 /// Checks a command against the storage budget. `growth` reads the state, so it is called only near the limit.
 fn decide_admission(limit: u64, spent: u64, reserved: u64, growth: impl FnOnce() -> Growth) -> Admission {
     let expected = spent.saturating_add(reserved);
-    if reserved >= RESERVED_BYTES_MAX {
-        return Admission::Wait;
-    }
     if expected < limit {
         return Admission::Admit;
     }
@@ -119,8 +125,18 @@ fn decide_admission(limit: u64, spent: u64, reserved: u64, growth: impl FnOnce()
     }
 }
 
+/// How much a user may have reserved and still propose a command, while this many users have commands in flight.
+fn share_of_write_window(writers: u64) -> u64 {
+    (WRITE_WINDOW_BYTES / writers.max(1)).clamp(1, RESERVED_BYTES_MAX)
+}
+
 impl UserBudget {
-    fn new(rates: BudgetRates, limit_hits: LimitHits, is_log_rate_suspended: watch::Receiver<bool>) -> Self {
+    fn new(
+        rates: BudgetRates,
+        limit_hits: LimitHits,
+        is_log_rate_suspended: watch::Receiver<bool>,
+        writers: Arc<AtomicU64>,
+    ) -> Self {
         Self {
             rates,
             limit_hits,
@@ -133,18 +149,22 @@ impl UserBudget {
             average_command_read: AtomicU64::new(0),
             reserved: AtomicU64::new(0),
             reservation_released: Notify::new(),
+            writers,
             admitting: Mutex::new(()),
-            reading: Mutex::new(()),
+            querying: Mutex::new(()),
+            attaching: Mutex::new(()),
+            replaying: Mutex::new(()),
             #[expect(clippy::disallowed_methods, reason = "each user has its own pool")]
             backend_requests: Semaphore::new(BACKEND_REQUESTS_MAX),
         }
     }
 
-    /// Waits for the log rate and then for the storage budget, and reserves the expected cost of a command of `size`
-    /// bytes. Keep the reservation until the command's outcome is known.
+    /// Waits for the log rate, the write window and the storage budget, and reserves the expected cost of a command of
+    /// `size` bytes that is sent to `recipients` local seats. Keep the reservation until its outcome is known.
     pub async fn reserve(
         self: &Arc<Self>,
         size: usize,
+        recipients: usize,
         growth: impl Fn() -> Growth,
     ) -> Result<Reservation, BudgetExhausted> {
         let _admitting = self.admitting.lock().await;
@@ -161,6 +181,10 @@ impl UserBudget {
             // Read `reserved` before `spent`. A command is charged before its reservation is released, so one that
             // finishes in between is counted twice rather than missed.
             let reserved = self.reserved.load(SeqCst);
+            if reserved >= share_of_write_window(self.writers.load(SeqCst)) {
+                self.reservation_released.notified().await;
+                continue;
+            }
             let spent = self.stored.spent(self.rates.stored, Instant::now());
             match decide_admission(self.rates.stored.burst, spent, reserved, &growth) {
                 Admission::Admit => break,
@@ -174,8 +198,11 @@ impl UserBudget {
         }
         // A small command can be expensive: a join rewrites the user's room list. Reserving the average read as well
         // lets fewer expensive commands be in flight.
-        let bytes = size as u64 + RESERVED_ROW_BYTES + self.average_command_read.load(SeqCst);
-        self.reserved.fetch_add(bytes, SeqCst);
+        let fanout_bytes = size as u64 * recipients as u64 / RECIPIENT_SIZE_DIVISOR;
+        let bytes = size as u64 + RESERVED_ROW_BYTES + self.average_command_read.load(SeqCst) + fanout_bytes;
+        if self.reserved.fetch_add(bytes, SeqCst) == 0 {
+            self.writers.fetch_add(1, SeqCst);
+        }
         Ok(Reservation { budget: self.clone(), bytes })
     }
 
@@ -232,11 +259,25 @@ impl UserBudget {
         }
     }
 
-    /// Waits until the user may start a read of unknown size. Hold the guard until the result is encoded.
-    pub async fn begin_read(&self) -> MutexGuard<'_, ()> {
-        let reading = self.reading.lock().await;
+    /// Waits until the user may start a query. Hold the guard until the result is encoded.
+    pub async fn begin_query(&self) -> MutexGuard<'_, ()> {
+        self.begin_read(&self.querying).await
+    }
+
+    /// Like [`Self::begin_query`]. Each kind of read has its own lock, because one may be held while it waits in the
+    /// node's queue, which must not delay another tab's recovery.
+    pub async fn begin_replay(&self) -> MutexGuard<'_, ()> {
+        self.begin_read(&self.replaying).await
+    }
+
+    pub async fn begin_attach(&self) -> MutexGuard<'_, ()> {
+        self.begin_read(&self.attaching).await
+    }
+
+    async fn begin_read<'a>(&self, lock: &'a Mutex<()>) -> MutexGuard<'a, ()> {
+        let guard = lock.lock().await;
         self.throttle().await;
-        reading
+        guard
     }
 
     fn is_replenished(&self, now: Instant) -> bool {
@@ -252,7 +293,9 @@ pub(crate) struct Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.budget.reserved.fetch_sub(self.bytes, SeqCst);
+        if self.budget.reserved.fetch_sub(self.bytes, SeqCst) == self.bytes {
+            self.budget.writers.fetch_sub(1, SeqCst);
+        }
         self.budget.reservation_released.notify_one();
     }
 }

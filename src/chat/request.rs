@@ -145,7 +145,7 @@ impl EventWorker {
     async fn propose(&self, command: Command, echoed: AckEchoedFields, event: String, ack: AckHandle) {
         let ack_slot = self.seat.begin_command().await;
         let growth = || self.read_state(|state| state.expected_growth(&command));
-        let Ok(reservation) = self.budget.reserve(command.size(), growth).await else {
+        let Ok(reservation) = self.budget.reserve(command.size(), self.count_recipients(&command), growth).await else {
             self.count_budget_refusal();
             return self.acks.write_ack(ack_slot, &event, ack, Err(BUDGET_EXHAUSTED));
         };
@@ -172,6 +172,17 @@ impl EventWorker {
             acks.write_ack(ack_slot, &event, ack, result);
         });
         self.chat.store.propose(command, ticket);
+    }
+
+    /// The number of local seats that a message or an edit goes to. Other commands cause only short events.
+    fn count_recipients(&self, command: &Command) -> usize {
+        match command {
+            Command::Publish { room, .. } | Command::PublishObject { room, .. } | Command::Edit { room, .. } => {
+                self.chat.seats.count_in_room(&self.seat.ns, room)
+            }
+            Command::Rewritten { message, .. } => self.count_recipients(message),
+            _ => 0,
+        }
     }
 
     fn count_budget_refusal(&self) {

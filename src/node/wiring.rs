@@ -207,6 +207,7 @@ fn new_chat(
         auth,
         seats: Arc::new(seats),
         growth: budgets,
+        reads: Default::default(),
         marks: Default::default(),
         team: handlers.app_handlers().clone(),
         hooks,

@@ -16,7 +16,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
         "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe \
          deploy session workers chat handlers node web admin server cli aliases",
     ),
-    ("src/chat", "budget wire delivery app request connect external owner"),
+    ("src/chat", "budget read_queue wire delivery app request connect external owner"),
     (
         "src/session",
         "random_ids pid_hashes credentials connect_error refusals offsets socket_rooms seat backpressure effect_consumer clients lost_sessions connect_rate \

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::AtomicU64},
     time::Instant,
 };
 
@@ -39,6 +39,7 @@ pub struct UserBudgets {
     rates: BudgetRates,
     limit_hits: LimitHits,
     is_log_rate_suspended: watch::Sender<bool>,
+    writers: Arc<AtomicU64>,
     table: Arc<Mutex<BudgetTable>>,
 }
 
@@ -70,7 +71,13 @@ impl UserBudgets {
             logged: RateLimit { per_second: logged / LOGGED_PERIOD_SECONDS, burst: logged },
             read: RateLimit { per_second: read, burst: read.saturating_mul(READ_BURST_SECONDS) },
         };
-        Self { rates, limit_hits, is_log_rate_suspended: watch::Sender::default(), table: Arc::default() }
+        Self {
+            rates,
+            limit_hits,
+            is_log_rate_suspended: watch::Sender::default(),
+            writers: Arc::default(),
+            table: Arc::default(),
+        }
     }
 
     /// An upgrade in place suspends the log rate, because it keeps only clients without pending events.
@@ -104,8 +111,14 @@ impl UserBudgets {
         if table.pruning.is_due(table.len()) {
             table.prune(Instant::now());
         }
-        let new =
-            || Arc::new(UserBudget::new(self.rates, self.limit_hits.clone(), self.is_log_rate_suspended.subscribe()));
+        let new = || {
+            Arc::new(UserBudget::new(
+                self.rates,
+                self.limit_hits.clone(),
+                self.is_log_rate_suspended.subscribe(),
+                self.writers.clone(),
+            ))
+        };
         table.budgets.entry(owner).or_insert_with(new).clone()
     }
 }

@@ -16,11 +16,11 @@ use moim_raft::{
     level,
     state::{Session, State},
 };
-use tokio::time::timeout;
+use tokio::{sync::SemaphorePermit, time::timeout};
 
 use super::identity::IdentifiedClient;
 use crate::{
-    chat::Chat,
+    chat::{Chat, read_queue::FEW_ROOMS_MAX},
     client::Transport,
     session::{
         connect::ConnectReply,
@@ -32,11 +32,11 @@ use crate::{
     },
 };
 
-/// An attach is charged as this many bytes read for each of the user's rooms beyond `FREE_ROOMS_PER_ATTACH`.
+/// An attach is charged as this many bytes read for each of the user's rooms beyond `FEW_ROOMS_MAX`.
 const ATTACH_BYTES_PER_ROOM: u64 = 2 << 10;
-const FREE_ROOMS_PER_ATTACH: usize = 32;
 /// How long an attach or a replay waits for its user's read budget. Shorter than the timeout for claiming a seat.
 const ATTACH_BUDGET_TIMEOUT: Duration = Duration::from_secs(3);
+const TOO_MANY_ATTACHES: TransientFailure = TransientFailure("too many users with many rooms are connecting");
 const READS_TOO_MUCH: TransientFailure = TransientFailure("its user reads too much");
 
 /// Why a client cannot be attached. Transient reasons must not reach the client as a permanent refusal, because a stock
@@ -83,7 +83,7 @@ impl Chat {
         client: &IdentifiedClient,
         transport: &Transport,
     ) -> Result<SessionAwaitingSocket, AttachError> {
-        self.charge_attach(client).await?;
+        let _attaching = self.admit_attach(client, transport).await?;
         let resumed = match &client.pid {
             Some(pid) => self.resume_session(client, pid, transport).await?,
             None => ResumeOutcome::NotResumed,
@@ -114,15 +114,25 @@ impl Chat {
         }
     }
 
-    /// Waits for the read budget of a user with many rooms and charges it, because the new seat is added to every room.
-    async fn charge_attach(&self, client: &IdentifiedClient) -> Result<(), AttachError> {
+    /// Makes a user with many rooms wait for its read budget and for the node's queue, because presence, the new seat
+    /// and the replay each take time for every room.
+    async fn admit_attach(
+        &self,
+        client: &IdentifiedClient,
+        transport: &Transport,
+    ) -> Result<Option<SemaphorePermit<'_>>, TransientFailure> {
         let room_count = self.store.read(|state| state.rooms_of_user(&client.ns, &client.user).len());
-        let Some(charged_rooms) = room_count.checked_sub(FREE_ROOMS_PER_ATTACH) else { return Ok(()) };
+        if room_count <= FEW_ROOMS_MAX {
+            return Ok(None);
+        }
         let budget = self.budget_of(&client.user);
-        let reading = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_read()).await;
-        let _reading = reading.map_err(|_| READS_TOO_MUCH)?;
-        budget.charge_read(charged_rooms as u64 * ATTACH_BYTES_PER_ROOM, Instant::now());
-        Ok(())
+        let _user_permit = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_attach()).await.map_err(|_| READS_TOO_MUCH)?;
+        let permit = self.reads.admit_attach(room_count).await.map_err(|_| TOO_MANY_ATTACHES)?;
+        if transport.is_closed() {
+            return Err(CLIENT_GONE);
+        }
+        budget.charge_read((room_count - FEW_ROOMS_MAX) as u64 * ATTACH_BYTES_PER_ROOM, Instant::now());
+        Ok(Some(permit))
     }
 
     async fn open_session(

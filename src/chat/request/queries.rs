@@ -13,7 +13,11 @@ use super::EventWorker;
 use crate::{
     chat::{
         delivery::read_barriers::ReadBarrier,
-        wire::{payload::EventPayload, refusal::ChatRefusal},
+        read_queue::QuerySize,
+        wire::{
+            payload::EventPayload,
+            refusal::{CONNECTION_CLOSING, ChatRefusal, READS_OVERLOADED},
+        },
     },
     session::seat::PausedSeat,
     socketio::AckHandle,
@@ -54,27 +58,15 @@ impl EventWorker {
     pub(super) async fn ack_query(&self, kind: QueryKind, payload: &EventPayload<'_>, ack: AckHandle) {
         // Wait before reading the state, because the client's later events are deferred from the read onwards.
         let ack_permit = self.seat.prepare_large_ack().await;
-        let read_permit = self.budget.begin_read().await;
-        // A departed client may have left a long queue, and its user should not be charged for it.
-        if self.seat.has_ended() || self.seat.is_transport_closed() {
-            return;
-        }
-
+        let user_permit = self.budget.begin_query().await;
         let mut query = Query { worker: self, payload, barrier: BarrierStage::Unplaced };
-        let result = match kind {
-            QueryKind::Rooms => query.rooms().await,
-            QueryKind::Users => query.users().await,
-            QueryKind::Blocks => query.blocks(),
-            QueryKind::History => query.history().await,
-            QueryKind::DirectHistory => query.direct_history().await,
-            QueryKind::Receipts => query.receipts(),
-            QueryKind::Reactions => query.reactions(),
-        };
-        drop(read_permit);
+        let result = query.run(kind).await;
+        drop(user_permit);
 
         query.reach_barrier().await;
         match result {
             Ok(body) => _ = self.seat.write_large_ack(ack, &body),
+            Err(_) if self.has_client_left() => {}
             Err(refused) => {
                 // `send_ack` needs an ack slot, which it cannot get while `ack_permit` is held.
                 drop((query, ack_permit));
@@ -82,9 +74,42 @@ impl EventWorker {
             }
         }
     }
+
+    fn has_client_left(&self) -> bool {
+        self.seat.has_ended() || self.seat.is_transport_closed()
+    }
 }
 
 impl Query<'_> {
+    async fn run(&mut self, kind: QueryKind) -> QueryResult {
+        let EventWorker { chat, hook_state, .. } = self.worker;
+        // A departed client may have left a long queue, and neither its user nor the node should pay for it.
+        self.require_client()?;
+        // Anything that waits for other nodes is done without a slot.
+        let mut size = QuerySize::Short;
+        match kind {
+            QueryKind::Rooms => size = self.prepare_rooms().await?,
+            QueryKind::History | QueryKind::DirectHistory => self.prepare_history().await,
+            QueryKind::Users | QueryKind::Blocks | QueryKind::Receipts | QueryKind::Reactions => {}
+        }
+        let _slot = chat.reads.admit_query(size, hook_state.client_address).await.map_err(|_| READS_OVERLOADED)?;
+        self.require_client()?;
+
+        match kind {
+            QueryKind::Rooms => self.rooms().await,
+            QueryKind::Users => self.users().await,
+            QueryKind::Blocks => self.blocks(),
+            QueryKind::History => self.history().await,
+            QueryKind::DirectHistory => self.direct_history().await,
+            QueryKind::Receipts => self.receipts(),
+            QueryKind::Reactions => self.reactions(),
+        }
+    }
+
+    fn require_client(&self) -> Result<(), ChatRefusal> {
+        if self.worker.has_client_left() { Err(CONNECTION_CLOSING) } else { Ok(()) }
+    }
+
     async fn reach_barrier(&mut self) {
         if let BarrierStage::Placed(barrier) = &mut self.barrier {
             self.barrier = match barrier.await {

@@ -69,6 +69,8 @@ pub const STORE_UNAVAILABLE: ChatRefusal = retryable(
 );
 pub const BACKEND_UNAVAILABLE: ChatRefusal =
     retryable("unavailable", "the server's backend is not available now; send this again later");
+pub const READS_OVERLOADED: ChatRefusal =
+    retryable("unavailable", "this node has more requests to read than it can serve now; send this again later");
 pub const CONNECTION_CLOSING: ChatRefusal =
     retryable("unavailable", "this node is about to close the connection; send this again after the reconnect");
 pub const SESSION_ONLY_UNSUPPORTED: ChatRefusal =

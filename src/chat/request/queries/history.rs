@@ -133,7 +133,7 @@ impl HistoryPage {
 impl Query<'_> {
     pub(super) async fn history(&mut self) -> QueryResult {
         let seat = &self.worker.seat;
-        let request = self.parse_request_and_catch_up().await?;
+        let request = self.parse_history_request()?;
         let page = self.read_room(|state, room| Ok(UnencodedPage::read(state, seat, room, request)))?;
         Ok(self.history_ack(page.encode().await))
     }
@@ -143,7 +143,7 @@ impl Query<'_> {
         let worker = self.worker;
         let seat = &worker.seat;
         let to = worker.parse_other_user(self.payload, "to")?;
-        let request = self.parse_request_and_catch_up().await?;
+        let request = self.parse_history_request()?;
         let lookup = self.read(|state| {
             let Some(room) = state.conversation_of(&seat.ns, &seat.user, &to) else {
                 return Ok(ConversationLookup::Missing { position: state.position() });
@@ -162,17 +162,19 @@ impl Query<'_> {
         Ok(self.history_ack(page))
     }
 
-    async fn parse_request_and_catch_up(&self) -> Result<HistoryRequest, ChatRefusal> {
+    /// Catches up with `since`, which another tab may have received from a node that is ahead of this one. If it is
+    /// still ahead afterwards, it comes from another cluster.
+    pub(super) async fn prepare_history(&self) {
         let store = &self.worker.chat.store;
-        let range = HistoryRange::parse(self.payload)?;
-        // Another tab may have received `since` from a node that is ahead of this one, so catch up first. If `since` is
-        // still ahead afterwards, it comes from another cluster.
-        if let HistoryRange::Since(since) = range
+        if let Ok(HistoryRange::Since(since)) = HistoryRange::parse(self.payload)
             && since > store.read(State::position)
         {
             _ = store.linearizable().await;
         }
-        Ok(HistoryRequest { range, limit: self.payload.page_size()? })
+    }
+
+    fn parse_history_request(&self) -> Result<HistoryRequest, ChatRefusal> {
+        Ok(HistoryRequest { range: HistoryRange::parse(self.payload)?, limit: self.payload.page_size()? })
     }
 
     /// The position is sent only on request, because strict decoders reject unknown fields.

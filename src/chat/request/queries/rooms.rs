@@ -5,6 +5,7 @@ use std::time::Instant;
 use moim_raft::{
     access::Action,
     command::{Position, Room, Stamp, User},
+    internal,
     state::State,
 };
 use serde::Serialize;
@@ -17,17 +18,16 @@ use super::{
     users::UserView,
 };
 use crate::chat::{
+    budget::YIELD_INTERVAL_BYTES,
+    read_queue::{FEW_ROOMS_MAX, QuerySize},
     request::EventWorker,
     wire::{
         payload::PAGE_SIZE_MAX,
+        refusal::ChatRefusal,
         server_events::{self, room_summary::LastMessage},
     },
 };
 
-/// How many rooms are handled per read of the state. No command can be applied during a read, and each unread count may
-/// scan 100 rows.
-const ROOM_SORT_BATCH: usize = 250;
-const ROOM_DETAILS_BATCH: usize = 5;
 /// Charged to the user's read budget for each room name. Names come from the seats, so the store does not meter them.
 const LISTED_ROOM_BYTES: u64 = 256;
 
@@ -90,6 +90,18 @@ struct ConversationPartner {
 }
 
 impl Query<'_> {
+    /// Commits the user's pending read marks if unread counts are requested, so that those include them.
+    pub(super) async fn prepare_rooms(&self) -> Result<QuerySize, ChatRefusal> {
+        if !self.payload.is_field_true("details") {
+            return Ok(QuerySize::Short);
+        }
+        let EventWorker { chat, seat, .. } = self.worker;
+        chat.marks.flush_user(&chat.store, &seat.ns, &seat.user).await;
+        let count =
+            self.payload.room_names()?.map_or_else(|| chat.seats.count_rooms(&seat.holder), |names| names.len());
+        Ok(if count > FEW_ROOMS_MAX { QuerySize::Long } else { QuerySize::Short })
+    }
+
     pub(super) async fn rooms(&mut self) -> QueryResult {
         let requested = self.payload.room_names()?;
         let is_requested = |room: &Room| requested.as_ref().is_none_or(|requested| requested.contains(room));
@@ -118,8 +130,6 @@ impl Query<'_> {
         let before = self.payload.cursor("before")?;
         let limit = self.payload.page_size_or(PAGE_SIZE_MAX)?;
         let worker @ EventWorker { chat, seat, .. } = self.worker;
-        // Commit pending read marks first, so that the unread counts include them.
-        chat.marks.flush_user(&chat.store, &seat.ns, &seat.user).await;
         self.pause_seat().await;
 
         let mut names = chat.seats.readable_rooms(&seat.holder);
@@ -129,12 +139,12 @@ impl Query<'_> {
         worker.budget.charge_read(skipped_count as u64 * LISTED_ROOM_BYTES, Instant::now());
 
         let sort_key = |state: &State, room: &Room| Some((worker.room_activity(state, room)?, room.clone()));
-        let unsorted = self.read_in_batches(&names, ROOM_SORT_BATCH, sort_key).await;
+        let unsorted = self.read_in_batches(&names, sort_key).await;
         let (page, next) = page_of_rooms(unsorted, before.unwrap_or(RoomCursor::START), limit);
 
         let with_session = self.payload.is_field_true("session");
         let describe = |state: &State, room: &Room| worker.describe_room(state, room, with_session);
-        let rooms = self.read_in_batches(&page, ROOM_DETAILS_BATCH, describe).await;
+        let rooms = self.read_in_batches(&page, describe).await;
         let session = with_session.then(|| SessionFacts {
             user: seat.user.clone(),
             can: chat.ability_names(),
@@ -143,20 +153,26 @@ impl Query<'_> {
         Ok(server_events::ok_ack(&RoomsPage { rooms, next: next.map(|next| next.to_string()), session }))
     }
 
-    async fn read_in_batches<T, U>(
-        &mut self,
-        items: &[T],
-        batch_size: usize,
-        read: impl Fn(&State, &T) -> Option<U>,
-    ) -> Vec<U> {
-        let mut results = Vec::with_capacity(items.len());
-        for (index, batch) in items.chunks(batch_size).enumerate() {
-            if index > 0 {
-                yield_now().await;
+    /// Reads the rooms in batches of similar cost, because no command can be applied during a read.
+    async fn read_in_batches<T>(&mut self, rooms: &[Room], read: impl Fn(&State, &Room) -> Option<T>) -> Vec<T> {
+        let mut results = Vec::with_capacity(rooms.len());
+        let mut rooms = rooms.iter();
+        loop {
+            self.read(|state| {
+                let mut batch_bytes = 0;
+                while batch_bytes < YIELD_INTERVAL_BYTES
+                    && let Some(room) = rooms.next()
+                {
+                    let (result, bytes) = state.metered(|state| read(state, room));
+                    results.extend(result);
+                    batch_bytes += bytes;
+                }
+            });
+            if rooms.len() == 0 {
+                return results;
             }
-            self.read(|state| results.extend(batch.iter().filter_map(|item| read(state, item))));
+            yield_now().await;
         }
-        results
     }
 }
 
@@ -165,7 +181,7 @@ impl EventWorker {
     fn room_activity(&self, state: &State, room: &Room) -> Option<Activity> {
         let ns = &self.seat.ns;
         let joined = self.join_position(state, room)?;
-        Some(match state.newest_message_head(ns, room) {
+        Some(match internal::cached_newest_message(state, ns, room) {
             Some(last) => Activity::Message { at: last.at, position: last.position },
             None => Activity::Join { position: joined, at: state.member_event_time(ns, room, joined) },
         })
@@ -188,7 +204,8 @@ impl EventWorker {
     fn describe_room(&self, state: &State, room: &Room, with_join: bool) -> Option<RoomListEntry> {
         let ns = &self.seat.ns;
         let user = &self.seat.user;
-        self.access_facts_in(state, room).ok()?.check(Action::List).ok()?;
+        let facts = self.access_facts_in(state, room).ok()?;
+        facts.check(Action::List).ok()?;
         let direct = state.conversation(ns, room).map(|conversation| {
             let other = conversation.other_user(user);
             let wants_nodes = false;
@@ -198,16 +215,16 @@ impl EventWorker {
         Some(RoomListEntry {
             room: room.clone(),
             direct,
-            last: LastMessage::read(state, ns, room, state.position()),
+            last: LastMessage::read_newest(state, ns, room),
             read: state.read_mark(ns, user, room).map(|id| id.to_string()),
-            unread: state.unread_count(ns, user, room),
+            unread: internal::cached_unread_count(state, ns, user, room),
             data: server_events::room_data_json(state, ns, room),
             join: with_join.then(|| {
                 let joined = self.join_position(state, room);
                 RoomJoin {
                     joined: joined.as_ref().map(Position::to_string),
                     at: joined.and_then(|joined| state.member_event_time(ns, room, joined)),
-                    only: (!state.is_member(ns, user, room)).then_some("session"),
+                    only: (!facts.membership.is_member).then_some("session"),
                 }
             }),
         })

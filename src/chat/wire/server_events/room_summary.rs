@@ -2,6 +2,7 @@
 
 use moim_raft::{
     command::{Namespace, Position, Room, RoomEntry, Stamp, User},
+    internal,
     state::State,
 };
 use serde::Serialize;
@@ -32,11 +33,21 @@ impl LastMessage {
     pub fn read(state: &State, ns: &Namespace, room: &Room, upto: Position) -> Option<Self> {
         let entry = state.last_message_at(ns, room, upto)?;
         let is_later_text = state.is_edited_after(ns, room, &entry, upto);
+        Some(Self::new(entry, is_later_text))
+    }
+
+    pub fn read_newest(state: &State, ns: &Namespace, room: &Room) -> Option<Self> {
+        let entry = state.message(ns, room, internal::cached_newest_message(state, ns, room)?.position)?;
+        let is_later_text = false;
+        Some(Self::new(entry, is_later_text))
+    }
+
+    fn new(entry: RoomEntry, is_later_text: bool) -> Self {
         let RoomEntry { position, at, user, what } = entry;
         let content = what.message().filter(|content| content.text.len() <= PREVIEW_BYTES_MAX && !is_later_text);
         let text = content.and_then(|content| readable_json(content.text));
         let user = (user != User::SERVER).then_some(user);
-        Some(Self { id: position.to_string(), user, at, text })
+        Self { id: position.to_string(), user, at, text }
     }
 }
 
