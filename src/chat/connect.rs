@@ -19,6 +19,7 @@
 //! | `admission` | runs the application's admission checks |
 //! | `denial` | counts a refusal |
 //! | `attach_session` | opens a session, or resumes the client's earlier one |
+//! | `ready_confirmation` | keeps a failed recovery failed until the client has its `ready` |
 //! | `replay` | encodes the events that a returning client missed |
 //! | `inherited_seats` | continues sessions whose connections survive an upgrade in place |
 
@@ -28,6 +29,7 @@ mod authenticate;
 mod denial;
 mod identity;
 mod inherited_seats;
+mod ready_confirmation;
 mod replay;
 mod user_limit;
 
@@ -276,11 +278,12 @@ impl Chat {
         let Some(sink) = self.sessions.open_sink(socket.clone()) else { return self.evict_and_release(&seat) };
         self.warn_of_user_pattern_rooms(&seat);
         let is_recovered = transport_loss.is_some();
-        let ready = self.ready_event(&seat, is_recovered);
-        let is_inherited = reply == ConnectReply::Suppressed;
-        let sends_ready = !is_chat_disabled && !is_inherited;
+        let first_events = match &reply {
+            ConnectReply::Sent { pid } if !is_chat_disabled => self.ready_events(&seat, pid, is_recovered),
+            ConnectReply::Sent { .. } | ConnectReply::Suppressed => Vec::new(),
+        };
         let replayed = replay.len();
-        let attach_result = seat.attach_socket(sink, sends_ready.then_some(&ready), replay).await;
+        let attach_result = seat.attach_socket_with(sink, &first_events, replay).await;
         if attach_result == Err(SeatGone) {
             return self.end_unseated_socket(&seat, socket);
         }
@@ -302,15 +305,20 @@ impl Chat {
         }
     }
 
-    fn ready_event(&self, seat: &Seat, recovered: bool) -> EncodedEvent {
-        server_events::ready(&server_events::ReadyPayload {
+    /// `ready`, and after a failed recovery the offset that confirms it: see `ready_confirmation`.
+    fn ready_events(&self, seat: &Seat, pid: &str, recovered: bool) -> Vec<EncodedEvent> {
+        let ready = server_events::ready(&server_events::ReadyPayload {
             user: seat.user.as_str(),
             sid: seat.holder.sid.as_str(),
             rooms: self.non_direct_room_names(&seat.ns, &seat.rooms),
             recovered,
             node: &self.settings.node_name,
             can: self.ability_names(),
-        })
+        });
+        if recovered || !ready_confirmation::needs_confirmation(pid) {
+            return vec![ready];
+        }
+        vec![ready, EncodedEvent::offset_only(&self.sessions.encoder.offset(seat.seam))]
     }
 
     /// Releases a claimed seat, forcing its client to reconnect.

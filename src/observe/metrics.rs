@@ -70,7 +70,7 @@ impl ReconnectGapCause {
 }
 
 /// Reasons why a client could not resume its session (`chat/connect.rs`, `moim_raft::state::replay`).
-const REPLAY_REFUSAL_LABELS: [&str; 5] = ["foreign", "future", "trimmed", "too_long", "contested"];
+const REPLAY_REFUSAL_LABELS: [&str; 6] = ["foreign", "future", "trimmed", "too_long", "contested", "before_ready"];
 
 const CONNECT_REFUSAL_LABELS: [&str; 4] = ["too_many_sessions", "unauthorized", "banned", "not_admitted"];
 

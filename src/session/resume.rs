@@ -8,7 +8,9 @@
 //!                  ─▶ read the replay, from the client's offset to the seam
 //! ```
 //!
-//! Invariant: a replay is either complete or refused.
+//! Invariants:
+//! - A replay is either complete or refused.
+//! - The seat of a refused replay is unbound from the transport, which the client keeps for its new session.
 
 use std::{sync::Arc, time::Instant};
 
@@ -31,7 +33,7 @@ use crate::client::Transport;
 
 /// How many times to try resuming a session. An attempt fails if another connection resumes it first.
 pub const RESUME_ATTEMPTS_MAX: usize = 8;
-const BEFORE_FIRST_EVENT: Position = Position(0);
+pub(crate) const BEFORE_FIRST_EVENT: Position = Position(0);
 
 /// What the namespace's owner contributes to one client's recovery.
 pub trait Recovery: Send + Sync {
@@ -131,15 +133,23 @@ impl Sessions {
             let seat = owner.take_seat(&SessionEpoch { sid: session.sid.clone(), generation })?;
             let Some(offset) = self.position_of_client(&request) else {
                 self.record_refused_replay(&seat, "foreign");
-                return Ok(ResumeOutcome::ReplayIncomplete(seat.holder.clone()));
+                return Ok(self.give_up_seat(&seat));
             };
             let Some(mut attached) = self.collect_missed_events(&owner, &seat, &session, offset).await? else {
-                return Ok(ResumeOutcome::ReplayIncomplete(seat.holder.clone()));
+                return Ok(self.give_up_seat(&seat));
             };
             attached.transport_loss = Some(self.transport_loss(&seat, &session, request.arrived_at));
             return Ok(ResumeOutcome::Recovered(attached));
         }
         Err(TransientFailure("other connections keep taking over its session"))
+    }
+
+    /// The session may outlive this call by several commits. Its seat could meanwhile time out, overflow or be taken
+    /// over, and each of those cuts a seat's transport.
+    fn give_up_seat(&self, seat: &Arc<Seat>) -> ResumeOutcome {
+        self.clients.remove(seat);
+        seat.unbind();
+        ResumeOutcome::ReplayIncomplete(seat.holder.clone())
     }
 
     /// The position that the client has received everything up to. `None` if its offset is not from this cluster.

@@ -361,6 +361,12 @@ impl Seat {
         self.mark_gone(self.stage.lock());
     }
 
+    /// Ends a seat whose client continues with another seat. Nothing that happens to this one can cut the transport.
+    pub(super) fn unbind(&self) {
+        *self.transport.lock() = None;
+        self.vacate();
+    }
+
     fn mark_gone(&self, mut stage: MutexGuard<'_, SeatStage>) {
         *stage = SeatStage::Gone;
         drop(stage);
@@ -381,8 +387,15 @@ impl Seat {
         }
     }
 
+    /// True if no task has undertaken to attach a socket. A seat that ended without a transport stays unclaimed, so
+    /// that its session is released if nobody ends it.
     pub fn is_unclaimed(&self) -> bool {
-        matches!(&*self.stage.lock(), SeatStage::Waiting { claimed: false, .. })
+        let has_transport = self.transport.lock().is_some();
+        match &*self.stage.lock() {
+            SeatStage::Waiting { claimed, .. } => !claimed,
+            SeatStage::Live(_) => false,
+            SeatStage::Gone => !has_transport,
+        }
     }
 
     /// True if the socket is closed but its transport is still open.

@@ -69,6 +69,12 @@ impl EncodedEvent {
         Self { json: json.into(), origin: EventOrigin::Server }
     }
 
+    /// A `moim:offset` event that can be part of a burst.
+    pub(crate) fn offset_only(offset: &str) -> Self {
+        let json = recovery_offset::append_offset_argument(r#"["moim:offset""#, offset);
+        Self { json: json.into(), origin: EventOrigin::Server }
+    }
+
     /// A handler's broadcast, which is already encoded. `offset` becomes its last argument.
     pub fn broadcast(json: &str, attachments: &[Bytes], offset: Option<&str>) -> Self {
         let json = match json.strip_suffix(']').zip(offset) {

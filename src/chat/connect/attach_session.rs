@@ -18,7 +18,7 @@ use moim_raft::{
 };
 use tokio::{sync::SemaphorePermit, time::timeout};
 
-use super::identity::IdentifiedClient;
+use super::{identity::IdentifiedClient, ready_confirmation};
 use crate::{
     chat::{Chat, read_queue::FEW_ROOMS_MAX},
     client::Transport,
@@ -26,8 +26,8 @@ use crate::{
         connect::ConnectReply,
         connect_error::{CLIENT_GONE, NO_QUORUM, SEAT_GONE, TransientFailure},
         pid_hashes,
-        random_ids::{PID_CHARS, random_bytes, random_text},
-        resume::{AttachedSeat, RESUME_ATTEMPTS_MAX, ResumeOutcome},
+        random_ids::random_bytes,
+        resume::{AttachedSeat, BEFORE_FIRST_EVENT, RESUME_ATTEMPTS_MAX, ResumeOutcome},
         seat::Seat,
     },
 };
@@ -145,7 +145,10 @@ impl Chat {
         }
 
         let sid = Sid::from_random(random_bytes());
-        let pid = random_text::<PID_CHARS>();
+        let sends_ready = self.team.for_namespace(client.ns.as_str()).is_none_or(|handlers| !handlers.without_chat);
+        let has_failed_to_recover = client.recovery && client.pid.is_some();
+        let needs_confirmation = has_failed_to_recover && sends_ready;
+        let pid = ready_confirmation::new_pid(needs_confirmation);
         let command = Command::Open {
             sid: sid.clone(),
             ns: client.ns.clone(),
@@ -174,7 +177,11 @@ impl Chat {
                 if self.auth.info.is_some() {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
-                let attached = AttachedSeat::without_replay(seat);
+                let mut attached = AttachedSeat::without_replay(seat);
+                // A connect handler's event may be followed by this offset, which must not confirm the later `ready`.
+                if needs_confirmation {
+                    attached.received_up_to = BEFORE_FIRST_EVENT;
+                }
                 Ok(SessionAwaitingSocket { attached, reply: ConnectReply::Sent { pid }, former: FormerSession::None })
             }
             Reply::Refused(Refusal::TooManySessions) => Err(AttachError::TooManySessions),

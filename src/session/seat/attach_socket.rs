@@ -4,6 +4,7 @@ use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
     session::offsets::EventEncodings,
     socketio::{EncodedEvent, SocketSink},
+    workarounds::preframed_events::BurstCache,
 };
 
 impl Seat {
@@ -26,10 +27,21 @@ impl Seat {
         ready: Option<&EncodedEvent>,
         replay: Vec<EventEncodings>,
     ) -> Result<(), SeatGone> {
+        self.attach_socket_with(sink, ready.cloned().as_slice(), replay).await
+    }
+
+    /// Like [`Seat::attach_socket`], with any number of events before the replay. They are written as one burst if
+    /// possible, so that they arrive together.
+    pub(crate) async fn attach_socket_with(
+        &self,
+        sink: SocketSink,
+        first_events: &[EncodedEvent],
+        replay: Vec<EventEncodings>,
+    ) -> Result<(), SeatGone> {
         if matches!(*self.stage.lock(), SeatStage::Gone) {
             return Err(SeatGone);
         }
-        if self.write_replay(&sink, ready, replay).await.is_err() {
+        if self.write_replay(&sink, first_events, replay).await.is_err() {
             self.vacate();
             return Err(SeatGone);
         }
@@ -65,12 +77,10 @@ impl Seat {
     async fn write_replay(
         &self,
         sink: &SocketSink,
-        ready: Option<&EncodedEvent>,
+        first_events: &[EncodedEvent],
         replay: Vec<EventEncodings>,
     ) -> Result<(), SeatGone> {
-        if let Some(ready) = ready {
-            sink.send_event(ready).map_err(|_| SeatGone)?;
-        }
+        sink.send_events(first_events, &mut BurstCache::default()).map_err(|_| SeatGone)?;
         for packet in replay.into_iter().map(SeatPacket::Event) {
             sink.transport().wait_until_drained(self.queue_limit_for_packet(&packet)).await;
             self.send_packet(sink, packet)?;

@@ -10,7 +10,11 @@ use tokio::time::timeout;
 
 use super::{ATTACH_BUDGET_TIMEOUT, READS_TOO_MUCH};
 use crate::{
-    chat::{Chat, connect::identity::IdentifiedClient, delivery::seats::PendingAttachGuard},
+    chat::{
+        Chat,
+        connect::{identity::IdentifiedClient, ready_confirmation},
+        delivery::seats::PendingAttachGuard,
+    },
     client::Transport,
     session::{
         connect_error::TransientFailure,
@@ -35,7 +39,14 @@ impl Chat {
             transport,
             arrived_at: client.arrived_at,
         };
-        let recovery = ChatRecovery { chat: self, client, transport, waits_for_budget: true, pending_attach: None };
+        let recovery = ChatRecovery {
+            chat: self,
+            client,
+            transport,
+            waits_for_budget: true,
+            pending_attach: None,
+            offset_min: None,
+        };
         self.sessions.resume_session(request, recovery).await
     }
 
@@ -47,7 +58,14 @@ impl Chat {
         played: Position,
         transport: &Transport,
     ) -> Result<AttachedSeat, TransientFailure> {
-        let recovery = ChatRecovery { chat: self, client, transport, waits_for_budget: false, pending_attach: None };
+        let recovery = ChatRecovery {
+            chat: self,
+            client,
+            transport,
+            waits_for_budget: false,
+            pending_attach: None,
+            offset_min: None,
+        };
         self.sessions.keep_session(session, played, recovery).await
     }
 }
@@ -60,11 +78,14 @@ struct ChatRecovery<'a> {
     waits_for_budget: bool,
     /// While this is held, the session's new seat is created with the client's rights.
     pending_attach: Option<PendingAttachGuard<'a>>,
+    /// A lower offset means that the client never received the session's first `ready`.
+    offset_min: Option<Position>,
 }
 
 impl Recovery for ChatRecovery<'_> {
     fn expect_session(&mut self, session: &Session) -> User {
         self.pending_attach = Some(self.chat.seats.register_pending_attach(&session.sid, &self.client.rights));
+        self.offset_min = self.client.pid.as_deref().and_then(|pid| ready_confirmation::offset_min(pid, session));
         // A returning guest keeps the name that was generated for its session.
         if self.client.guest && session.guest { session.user.clone() } else { self.client.user.clone() }
     }
@@ -74,6 +95,9 @@ impl Recovery for ChatRecovery<'_> {
     }
 
     async fn replay(&self, seat: &Seat, offset: Position) -> Result<Vec<EventEncodings>, ReplayFailure> {
+        if self.offset_min.is_some_and(|offset_min| offset < offset_min) {
+            return Err(ReplayFailure::Incomplete("before_ready"));
+        }
         if !self.waits_for_budget {
             return self.read_and_encode(seat, offset);
         }
