@@ -8,6 +8,7 @@
 //! | `retention` | reports and logs when the history limits are lowered |
 //! | `config_summary` | says who can read what with these settings, for `moim config check` |
 //! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that cannot serve clients |
+//! | `queue_ages` | reports how long work has been waiting in each queue, and for each worker |
 //! | `compaction` | requests a compaction after a deletion |
 //! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
 //! | `last_backup` | remembers when the cluster was last backed up |
@@ -27,6 +28,7 @@ pub(crate) mod loaded_settings;
 mod name_resolution;
 pub(crate) mod peer_address;
 pub(crate) mod ports;
+pub(crate) mod queue_ages;
 pub(crate) mod retention;
 mod service_monitor;
 pub(crate) mod settings_check;

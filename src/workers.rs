@@ -18,6 +18,7 @@
 //! | `connection`, `socket_handlers` | I/O of workers and of clients |
 //! | `router`, `router_node` | all decisions, behind one lock; what they need from the node |
 //! | `link`, `socket_table`, `stop_log` | a worker's link; sockets and their rooms; how recent stops went |
+//! | `unhandled_events` | how far a worker is behind |
 //! | `frame`, `message`, `status`, `operator_request` | the protocol; what operators see and request |
 //! | `namespaces`, `program` | which namespaces belong to workers; which application they run |
 
@@ -39,6 +40,7 @@ mod socket_table;
 #[doc(hidden)]
 pub mod status;
 mod stop_log;
+mod unhandled_events;
 mod upgrade;
 
 use std::{
@@ -54,7 +56,7 @@ use moim_raft::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-pub(crate) use self::message::WORKER_PROTOCOL;
+pub(crate) use self::{message::WORKER_PROTOCOL, unhandled_events::WorkerEventAge};
 use self::{
     message::{EndReason, SocketId},
     namespaces::WorkerNamespaces,
@@ -115,6 +117,10 @@ impl Workers {
 
     pub fn status(&self) -> Option<WorkersStatus> {
         self.is_enabled().then(|| self.router().status())
+    }
+
+    pub fn event_ages(&self) -> Vec<WorkerEventAge> {
+        self.router().event_ages()
     }
 
     pub fn respond_to_operator(&self, request: &OperatorRequest, node_name: &str) -> JsonText {

@@ -3,7 +3,7 @@
 //! Make a new item that only the server needs `pub(crate)`, or put it in a private module, and export it here. Wrap a
 //! method in a function of the same name, because a public method would become part of its type's API.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
 use futures_util::{
     FutureExt,
@@ -67,6 +67,11 @@ pub fn is_leaving(store: &Store, node: NodeId) -> bool {
 
 pub fn forgotten_nodes(store: &Store) -> Vec<Node> {
     store.forgotten_nodes()
+}
+
+/// The age of the oldest item of the feed, for a player that has completely played the first `played_items`.
+pub fn feed_age(store: &Store, played_items: u64) -> Duration {
+    store.feed_age(played_items)
 }
 
 pub fn limits_at_start(store: &Store) -> Option<&LimitSchedule> {

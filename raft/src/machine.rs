@@ -13,8 +13,9 @@
 //! - Changes that are not checkpointed yet are bounded: apply waits while the checkpoints are far behind.
 
 mod applied_state;
+mod feed_times;
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc, time::Instant};
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::{
@@ -102,7 +103,7 @@ impl StateMachine {
         feed: mpsc::Sender<Play>,
         stop: CancellationToken,
     ) -> Result<(Self, oneshot::Receiver<()>)> {
-        let replica = Arc::new(Replica::open(node, levels, proposals, loaded)?);
+        let replica = Arc::new(Replica::open(node, levels, proposals, loaded, feed.downgrade())?);
         let checkpointed_id = replica.lock().applied;
         let checkpointed_level = replica.read(|state| state.level());
         let (alive, dropped) = oneshot::channel();
@@ -145,6 +146,7 @@ impl StateMachine {
 
     /// Waits for the player, unless the node is stopping, which is safe because unplayed commands are not acknowledged.
     async fn send_to_player(&self, play: Play) {
+        self.replica.feed_times.lock().record_item(Instant::now());
         tokio::select! {
             biased;
             _ = self.feed.send(play) => {}

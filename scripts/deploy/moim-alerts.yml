@@ -72,13 +72,27 @@ groups:
         annotations:
           summary: The disk of the moim node {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync
           description: Every message waits for a majority of the disks. Look for other processes writing to this disk.
+      # An ack's time includes every queue on its way. Even a short wave of very slow acks fires this, and slightly slow ones do
+      # after ten minutes. Commits count too, because workers and handlers have no such acks.
       - alert: MoimMessagesSlow
-        expr: histogram_quantile(0.99, sum by (instance, le) (rate(moim_commit_seconds_bucket[5m]))) > 0.5
-        for: 10m
+        expr: >-
+          histogram_quantile(0.99, sum by (instance, le) (rate(moim_message_ack_seconds_bucket[5m]))) > 5
+          or histogram_quantile(0.99, sum by (instance, le) (rate(moim_message_ack_seconds_bucket[5m]))) > 0.5
+          and histogram_quantile(0.99, sum by (instance, le) (rate(moim_message_ack_seconds_bucket[5m] offset 7m))) > 0.5
+          or histogram_quantile(0.99, sum by (instance, le) (rate(moim_commit_seconds_bucket[5m]))) > 0.5
+          and histogram_quantile(0.99, sum by (instance, le) (rate(moim_commit_seconds_bucket[5m] offset 7m))) > 0.5
+        for: 3m
         labels: { severity: warning }
         annotations:
-          summary: Messages at the moim node {{ $labels.instance }} take {{ $value | humanizeDuration }} to commit
-          description: Check the disks (moim_sync_seconds), the network between the nodes, and their CPUs.
+          summary: Messages at the moim node {{ $labels.instance }} take {{ $value | humanizeDuration }}
+          description: Check the queues (moim_queue_age_seconds), the disks (moim_sync_seconds), the network between the nodes, and their CPUs.
+      - alert: MoimQueueSlow
+        expr: moim_queue_age_seconds > 2
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.queue }} queue of the moim node {{ $labels.instance }} is {{ $value | humanizeDuration }} behind
+          description: Users wait at least that long. "moim status" says what to do.
       - alert: MoimSessionsLost
         expr: sum by (job) (rate(moim_replays_refused_total{cause=~"trimmed|too_long"}[10m])) > 0.1
         for: 10m
@@ -164,6 +178,13 @@ groups:
         annotations:
           summary: The moim node {{ $labels.instance }} has fewer workers than another node
           description: Its clients may miss broadcasts. "moim status" names the worker, which must reach this node's admin port.
+      - alert: MoimWorkerSlow
+        expr: moim_worker_event_age_seconds > 2
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A worker of the moim node {{ $labels.instance }} is {{ $value | humanizeDuration }} behind its clients' events
+          description: '"moim status" names the worker. Start more workers, or find the handler that blocks its event loop.'
       - alert: MoimWorkerClientsReconnect
         expr: sum by (job, cause) (increase(moim_worker_reconnects_total{cause=~"worker_lost|backlog_full"}[10m])) > 0
         labels: { severity: warning }

@@ -21,6 +21,7 @@ use super::{
     frame::{Payload, encode_frame, to_json},
     message::{Hello, NodeMessage, RequestId, WorkerMessage},
     status::WorkerPhase,
+    unhandled_events::UnhandledEvents,
 };
 use crate::client::engineio::handshake_check::HandshakeRefusal;
 
@@ -83,6 +84,8 @@ pub struct Link {
     #[serde(skip)]
     pub handshakes: HashMap<RequestId, PendingHandshake>,
     #[serde(skip)]
+    pub unhandled: UnhandledEvents,
+    #[serde(skip)]
     output: Vec<u8>,
     /// The worker's messages that wait at a barrier (see [`Self::pop_input`]).
     #[serde(skip)]
@@ -110,6 +113,7 @@ impl Link {
             signals: Arc::default(),
             checks_handshakes: false,
             handshakes: HashMap::new(),
+            unhandled: UnhandledEvents::default(),
             output: Vec::new(),
             input: VecDeque::new(),
             input_bytes: 0,

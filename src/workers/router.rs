@@ -11,6 +11,7 @@
 //! | `upgrade` | passes the tables through an upgrade in place |
 //! | `dispatch` | handles each message from a worker |
 //! | `selections`, `server_events` | calls that change other workers' sockets; events between workers |
+//! | `probes` | measures how far each worker is behind |
 //! | `operators` | the lists, emits and disconnects of the admin API |
 //! | `proposals`, `play` | a worker's operations on their way into the log, and from it to the sockets |
 
@@ -21,6 +22,7 @@ mod links;
 mod moves;
 mod operators;
 mod play;
+mod probes;
 mod proposals;
 mod seats;
 mod selections;

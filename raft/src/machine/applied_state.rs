@@ -12,13 +12,14 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
-use super::Play;
+use super::{Play, feed_times::FeedTimes};
 use crate::{
     codec::{self, EnvelopeKind},
     command::{Batch, ClusterEvent, ClusterEventKind, Command, Effect, LimitSchedule, NodeId, Stamp, User},
@@ -59,6 +60,8 @@ pub struct Replica {
     /// The cluster's limits before this process's settings could change them.
     pub(crate) limits_at_start: OnceLock<LimitSchedule>,
     pub(crate) events: EventBuffer,
+    feed: mpsc::WeakSender<Play>,
+    pub(super) feed_times: Mutex<FeedTimes>,
 }
 
 pub(super) struct ReplicaInner {
@@ -94,6 +97,7 @@ impl Replica {
         levels: Levels,
         proposals: Arc<Proposals>,
         loaded: LoadedCheckpoint,
+        feed: mpsc::WeakSender<Play>,
     ) -> Result<Self> {
         let (applied, membership): (Option<LogId>, _) = match loaded.point {
             Some(point) => (point.applied.map(LogId::from), point.membership.try_into()?),
@@ -121,7 +125,16 @@ impl Replica {
             limits_at_start: OnceLock::new(),
             leader_lookup: OnceLock::new(),
             events,
+            feed,
+            feed_times: Mutex::default(),
         })
+    }
+
+    /// The age of the oldest item that a player has not finished, given how many it has. Zero once the player has
+    /// stopped, as it does in an upgrade in place, because nobody waits for the remaining items.
+    pub(crate) fn feed_age(&self, played_items: u64) -> Duration {
+        let has_player = self.feed.upgrade().is_some_and(|feed| !feed.is_closed());
+        if has_player { self.feed_times.lock().oldest_age(played_items, Instant::now()) } else { Duration::ZERO }
     }
 
     /// Reads the applied state. The closure must be short: apply waits for it.

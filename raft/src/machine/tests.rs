@@ -21,9 +21,13 @@ const PROPOSER_ID: NodeId = 1;
 const OWN_ID: NodeId = 2;
 
 fn open_test_state_machine(dir: &Path) -> StateMachine {
+    let (feed, _player) = mpsc::channel(1);
+    open_with_feed(dir, feed)
+}
+
+fn open_with_feed(dir: &Path, feed: mpsc::Sender<Play>) -> StateMachine {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a directory");
     let (checkpoints, loaded) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
-    let (feed, _player) = mpsc::channel(1);
     let opened = StateMachine::open(
         OWN_ID,
         level::KNOWN,
@@ -119,4 +123,19 @@ async fn an_entry_that_is_not_the_next_stops_the_node() {
     }
     assert!(matches!(*machine.replica.failed().borrow(), Some(Error::Refused(_))));
     assert_eq!(*machine.replica.applied().borrow(), 1);
+}
+
+#[tokio::test]
+async fn the_feed_has_an_age_while_apply_waits_for_it_but_not_once_the_player_has_stopped() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (feed, player) = mpsc::channel(1);
+    let machine = open_with_feed(dir.path(), feed);
+    machine.send_to_player(Play::Led(1)).await;
+    let mut blocked = Box::pin(machine.send_to_player(Play::Led(2)));
+    assert!(futures_util::FutureExt::now_or_never(&mut blocked).is_none());
+
+    let has_age = |played_items| !machine.replica.feed_age(played_items).is_zero();
+    assert_eq!([0, 1, 2].map(has_age), [true, true, false]);
+    drop(player);
+    assert!(!has_age(0));
 }

@@ -1,5 +1,7 @@
 //! The store's gauges for metrics, which are read on demand.
 
+use std::time::Duration;
+
 use super::Store;
 use crate::disk::DiskCapacity;
 
@@ -20,6 +22,10 @@ pub struct StoreGauges {
 }
 
 impl Store {
+    pub(crate) fn feed_age(&self, played_items: u64) -> Duration {
+        self.0.replica.feed_age(played_items)
+    }
+
     /// Queries the file system, which may take long when the disk hangs.
     pub fn gauges(&self) -> StoreGauges {
         let newest = self.0.snapshots.newest_first().into_iter().next();

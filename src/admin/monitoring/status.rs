@@ -32,7 +32,10 @@ use crate::{
         peers::node_reports::{self, NodeStatusReport},
     },
     auth::operators::Role,
-    node::Node,
+    node::{
+        Node,
+        queue_ages::{queue_ages, register_queue_ages},
+    },
     observe::{
         health,
         metrics::{GaugeValues, MetricFactory},
@@ -300,9 +303,10 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     let factory = MetricFactory::default();
     let namespaces = factory.gauge("moim_dynamic_namespaces", "Namespaces of a pattern that are in use on this node.");
     namespaces.set(node.sessions.transports.dynamic_namespaces.count() as i64);
+    register_queue_ages(&factory, &queue_ages(&node));
     text.push_str(&factory.encode_text());
     if let Some(workers) = node.workers.status() {
-        text.push_str(&encode_worker_metrics(&workers));
+        text.push_str(&encode_worker_metrics(&workers, &node.workers.event_ages()));
     }
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }

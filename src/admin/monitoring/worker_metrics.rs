@@ -1,13 +1,16 @@
 //! Metrics for a node's workers. Worker names are not used as labels, because every deploy would add new series.
 
-use prometheus::{IntCounterVec, IntGaugeVec, Opts};
+use prometheus::{Gauge, IntCounterVec, IntGaugeVec, Opts};
 
 use crate::{
     observe::metrics::MetricFactory,
-    workers::status::{WorkerPhase, WorkerTotals, WorkersStatus},
+    workers::{
+        WorkerEventAge,
+        status::{WorkerPhase, WorkerTotals, WorkersStatus},
+    },
 };
 
-pub fn encode_worker_metrics(status: &WorkersStatus) -> String {
+pub fn encode_worker_metrics(status: &WorkersStatus, event_ages: &[WorkerEventAge]) -> String {
     let factory = MetricFactory::default();
     let WorkerTotals { events, moved, unmovable, worker_lost, timed_out, backlog_full } = status.totals;
 
@@ -26,6 +29,11 @@ pub fn encode_worker_metrics(status: &WorkersStatus) -> String {
     ] {
         factory.gauge(name, help).set(value as i64);
     }
+
+    let oldest = event_ages.iter().map(|worker| worker.age).max().unwrap_or_default();
+    let age =
+        Gauge::new("moim_worker_event_age_seconds", "Age of the oldest event that a worker has not handled, or 0.");
+    factory.register(age).set(oldest.as_secs_f64());
 
     for (name, help, value) in [
         ("moim_worker_events_total", "Client events sent to workers.", events),

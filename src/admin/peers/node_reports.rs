@@ -13,14 +13,19 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::{
     deploy::other_node::{Baseline, OtherNode},
-    node::{Node, settings_check::limits_warning, upgrade::UpgradeClientImpact},
+    node::{
+        Node,
+        queue_ages::{QueueAge, age_warnings, queue_ages},
+        settings_check::limits_warning,
+        upgrade::UpgradeClientImpact,
+    },
     observe::{
         health::Cause, metrics::PortCertificateExpiry, process_usage::process_usage, recent_messages::MessageTraffic,
         service::ServiceStatus,
     },
     peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     tls::PortTls,
-    workers::status::WorkersStatus,
+    workers::{WorkerEventAge, status::WorkersStatus},
 };
 
 /// The facts that only the reporting node knows.
@@ -97,12 +102,21 @@ pub struct NodeVitals {
     memory: Option<u64>,
     /// `null` if the node's version does not report them.
     messages: Option<MessageTraffic>,
+    /// Age of the oldest waiting item in milliseconds, by queue. Empty if the node's version does not report it.
+    #[serde(default)]
+    queue_age_ms: BTreeMap<String, u64>,
+    /// Age of the oldest client event that each worker has not handled, in milliseconds, by the worker's `id`.
+    /// Omitted without workers.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    worker_event_age_ms: BTreeMap<String, u64>,
 }
 
 impl NodeVitals {
     async fn of(node: &Node) -> Self {
         let metrics = &node.sessions.metrics;
         let (commit, sync) = metrics.slowest_commit_and_sync();
+        let queue_entry = |QueueAge { queue, age, .. }| (queue.to_owned(), age.as_millis() as u64);
+        let worker_entry = |WorkerEventAge { id, age, .. }| (id.to_string(), age.as_millis() as u64);
         Self {
             disk: node.disk_usage.read(&node.store, &node.config.data).await.used_percent,
             commit_ms: commit.as_millis() as u64,
@@ -112,6 +126,8 @@ impl NodeVitals {
             moved_without_recovery: node.sessions.moved_without_session.load(Relaxed),
             memory: process_usage().map(|usage| usage.resident_bytes),
             messages: Some(metrics.message_traffic()),
+            queue_age_ms: queue_ages(node).into_iter().map(queue_entry).collect(),
+            worker_event_age_ms: node.workers.event_ages().into_iter().map(worker_entry).collect(),
         }
     }
 }
@@ -206,6 +222,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(resolver::problems().iter().map(ToString::to_string))
         .chain(node.capacity.full_reason())
         .chain(node.admission.warning())
+        .chain(age_warnings(&queue_ages(node), &node.workers.event_ages()))
         .chain(node.drain.balancers.warning())
         .chain(certificates)
         .chain(node.client_tls.as_ref().and_then(PortTls::renewal_warning))

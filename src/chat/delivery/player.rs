@@ -17,7 +17,14 @@
 //!   played, and before a task that is waiting for one of the messages resumes.
 //! - Every seat is evicted if the cluster declares this node down, or a snapshot makes its state skip entries.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use moim_raft::{
     Play, Ticket,
@@ -43,6 +50,8 @@ pub struct PlayObservers {
     pub report: SessionAttachHistory,
     /// Is offered each effect first. An effect that it consumes is not played to the chat's seats.
     pub(crate) consumer: Option<Arc<dyn EffectConsumer>>,
+    /// The number of the feed's items that were played completely.
+    pub(crate) played_items: AtomicU64,
 }
 
 /// Plays the feed until the store closes it, or until the position that `stop_at` resolves to has been played. Returns
@@ -132,6 +141,7 @@ impl<'a> Player<'a> {
             self.wait_for_capacity().await;
         }
         self.schedule_seat_flush();
+        self.observers.played_items.fetch_add(1, Ordering::Relaxed);
     }
 
     fn schedule_seat_flush(&mut self) {

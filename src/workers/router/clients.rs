@@ -46,6 +46,9 @@ pub struct Client {
     /// Encoded frames for the client's worker.
     inbox: VecDeque<Vec<u8>>,
     inbox_bytes: usize,
+    /// When each frame entered the inbox. The first frames have no entry if they are from before an upgrade in place.
+    #[serde(skip)]
+    pub(super) inbox_arrivals: VecDeque<Instant>,
     /// True while the worker believes that the client is polling.
     is_polling: bool,
     /// Sessions lost during a move. If one is resumed meanwhile, the next worker is told before it gets the inbox.
@@ -123,6 +126,7 @@ impl Router {
             sockets: Vec::new(),
             inbox: VecDeque::new(),
             inbox_bytes: 0,
+            inbox_arrivals: VecDeque::new(),
             is_polling,
             lost_sessions: Vec::new(),
             transport: None,
@@ -198,6 +202,7 @@ impl Router {
         client.inbox_bytes += frame.len();
         self.tables.backlog_bytes += frame.len();
         client.inbox.push_back(frame);
+        client.inbox_arrivals.push_back(Instant::now());
         self.flush_inbox(id);
     }
 
@@ -240,6 +245,11 @@ impl Router {
                 client.inbox_bytes -= frame.len();
                 tables.backlog_bytes -= frame.len();
                 link.send_frame(&frame);
+                if client.inbox_arrivals.len() > client.inbox.len()
+                    && let Some(arrived_at) = client.inbox_arrivals.pop_front()
+                {
+                    link.unhandled.record_event(arrived_at);
+                }
             }
         }
 

@@ -124,6 +124,9 @@ impl Router {
                 self.disconnect_selected(Call { worker, number: call }, &to, close)
             }
             ServerEvent { ns, id, calls, serial } => self.relay_server_event(worker, &ns, id, calls, serial, &payload),
+            ServerAck { worker: sender, id } if sender == worker => {
+                self.with_link(worker, |link| link.unhandled.record_response(id))
+            }
             ServerAck { worker: sender, id } => self.relay_server_ack(worker, sender, id, &payload),
 
             Stopping { id } => {

@@ -196,6 +196,7 @@ impl Router {
         self.tables.links.values_mut().for_each(|link| link.confirm(unconfirmed_min));
         self.close_links_where("too many messages are queued on its link", Link::is_overloaded);
         self.assign_waiting_clients();
+        self.send_probes();
         if !self.has_announced_stop && self.node.is_stopping() {
             self.has_announced_stop = true;
             self.send_status();

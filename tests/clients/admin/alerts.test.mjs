@@ -23,6 +23,13 @@ const latencies = (name, fast) => ({
   [`${name} le=5`]: rising(100),
   [`${name} le=+Inf`]: rising(100),
 });
+/// 100 fast acks a scrape. Once, 100 more take between `from` and `to` seconds.
+const waveOfSlowAcks = (from, to) => ({
+  "moim_message_ack_seconds_bucket le=0.01": rising(100),
+  [`moim_message_ack_seconds_bucket le=${from}`]: rising(100),
+  [`moim_message_ack_seconds_bucket le=${to}`]: "0+100x40 4200+100x79",
+  "moim_message_ack_seconds_bucket le=+Inf": "0+100x40 4200+100x79",
+});
 const disk = (bytes, files) => ({
   moim_disk_size_bytes: always(100),
   moim_disk_free_bytes: always(bytes),
@@ -88,9 +95,18 @@ const CASES = {
     quiet: [latencies("moim_sync_seconds_bucket", 99.5)],
   },
   MoimMessagesSlow: {
-    fires: [latencies("moim_commit_seconds_bucket", 90)],
-    quiet: [latencies("moim_commit_seconds_bucket", 99.5)],
+    fires: [
+      latencies("moim_commit_seconds_bucket", 90),
+      latencies("moim_message_ack_seconds_bucket", 90),
+      waveOfSlowAcks(5, 10),
+    ],
+    quiet: [
+      latencies("moim_commit_seconds_bucket", 99.5),
+      latencies("moim_message_ack_seconds_bucket", 99.5),
+      waveOfSlowAcks(1, 2.5),
+    ],
   },
+  MoimQueueSlow: onSeries("moim_queue_age_seconds queue=player", always(8), briefly(8, 0)),
   MoimSessionsLost: onSeries("moim_replays_refused_total cause=trimmed", rising(10), risesOnce(1000)),
   MoimHistoryLimitFalls: onSeries(
     "moim_history_limit_fall_timestamp_seconds setting=history.ttl",
@@ -114,6 +130,7 @@ const CASES = {
     fires: [workers(always(1), BESIDE_TWO_WORKERS)],
     quiet: [workers(briefly(1, 2), BESIDE_TWO_WORKERS)],
   },
+  MoimWorkerSlow: onSeries("moim_worker_event_age_seconds", always(15), briefly(15, 0)),
   MoimWorkerClientsReconnect: onSeries("moim_worker_reconnects_total cause=worker_lost", risesOnce(1), always(7)),
   MoimFull: onSeries("moim_limits_reached_total limit=files", risesOnce(1), always(7)),
   MoimNodeRestarts: onSeries("moim_starts_total", rising(1), risesOnce(1)),

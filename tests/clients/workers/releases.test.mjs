@@ -1,14 +1,13 @@
 // The package and the nodes of a release work with those of this version, and either can be upgraded first.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
-import { readdirSync, renameSync, symlinkSync } from "node:fs";
+import { renameSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { BIN } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
 import { upgrade } from "../harness/in_place.mjs";
 import { listed, skipWithoutRelease, unpack } from "../harness/releases.mjs";
-import { withWorkers } from "./support/harness.mjs";
+import { unpackPackage, withWorkers } from "./support/harness.mjs";
 import { RECONNECTED, assertEndings } from "./support/moves.mjs";
 
 /// The first release with workers. It lacks the checks of origins and the moves in two phases.
@@ -20,13 +19,6 @@ const RELEASES = process.env.MOIM_TEST_NIGHTLY
   ? listed.slice(listed.indexOf(FIRST))
   : [FIRST, LAST_WITHOUT_LISTS, NEWEST];
 const withEachRelease = (parts) => RELEASES.flatMap((release) => parts.map((part) => [release, part]));
-
-function unpackPackage(program, folder) {
-  const vendor = join(folder, "vendor");
-  execFileSync(program, ["worker", "package", vendor]);
-  execFileSync("tar", ["-xf", readdirSync(vendor)[0]], { cwd: vendor });
-  return join(vendor, "package");
-}
 
 /// Starts the cluster's one node as the release. Returns the release's program.
 async function startRelease(cluster, release) {

@@ -1,6 +1,7 @@
 // Runs the programs of `programs/` as workers or on plain socket.io, and connects stock clients that record what they see.
 import assert from "node:assert/strict";
-import { readFileSync, writeFileSync } from "node:fs";
+import { execFileSync } from "node:child_process";
+import { readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { io } from "socket.io-client";
@@ -17,6 +18,14 @@ const NODE_PATH = fileURLToPath(new URL("../../node_modules", import.meta.url));
 const SETTINGS = { "workers.namespaces": "*", "node.isolation": "40s" };
 
 export const range = (length) => Array.from({ length }, (_, index) => index);
+
+/// Unpacks the worker package that the binary `program` contains, and returns its path.
+export function unpackPackage(program, folder) {
+  const vendor = join(folder, "vendor");
+  execFileSync(program, ["worker", "package", vendor]);
+  execFileSync("tar", ["-xf", readdirSync(vendor)[0]], { cwd: vendor });
+  return join(vendor, "package");
+}
 
 /// One process of a program. `config` is described in `runtime.mjs`.
 class Program {

@@ -1,0 +1,58 @@
+//! Probes the workers, and reports how far each is behind its clients' events (see `unhandled_events`).
+//!
+//! A probe is a `server_event` for a namespace that cannot exist, because all released workers respond to that with an
+//! empty ack, without running any of the application's code. It names its receiver as its sender, as no real event does.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::Router;
+use crate::workers::{
+    WorkerEventAge,
+    frame::encode_frame,
+    link::Link,
+    message::{Feature, NodeMessage},
+    status::WorkerPhase,
+};
+
+const NO_NAMESPACE: &str = "";
+const NO_ARGUMENTS: &str = "[]";
+
+impl Router {
+    pub(super) fn send_probes(&mut self) {
+        let links = self.tables.links.iter().filter(|(_, link)| link.unhandled.needs_probe());
+        for worker in links.map(|(worker, _)| *worker).collect::<Vec<_>>() {
+            if !self.tables.links.get(&worker).is_some_and(accepts_probes) {
+                self.with_link(worker, |link| link.unhandled.forget_unprobed());
+                continue;
+            }
+            let id = self.tables.next_id();
+            let probe = NodeMessage::ServerEvent { ns: NO_NAMESPACE, worker, id: Some(id), calls: 0, serial: None };
+            self.with_link(worker, |link| {
+                link.send_frame(&encode_frame(&probe, &NO_ARGUMENTS.to_owned().into()));
+                link.unhandled.record_probe(id);
+            });
+        }
+    }
+
+    /// Covers both the events on each worker's link, and those still in its clients' inboxes.
+    pub fn event_ages(&self) -> Vec<WorkerEventAge> {
+        let entry = |link: &Link| {
+            let age = link.unhandled.oldest_arrival().map_or(Duration::ZERO, |arrived_at| arrived_at.elapsed());
+            (link.hello.worker, WorkerEventAge { id: link.hello.worker, name: link.hello.name.clone(), age })
+        };
+        let mut ages: BTreeMap<_, _> = self.tables.links.values().map(entry).collect();
+        for client in self.tables.backlogged.iter().filter_map(|id| self.tables.clients.get(id)) {
+            if let Some(worker) = client.worker().and_then(|worker| ages.get_mut(&worker))
+                && let Some(arrived_at) = client.inbox_arrivals.front()
+            {
+                worker.age = worker.age.max(arrived_at.elapsed());
+            }
+        }
+        ages.into_values().collect()
+    }
+}
+
+/// A stopping worker gets none, because it assumes that any `server_event` may have changed the sockets that it moves.
+fn accepts_probes(link: &Link) -> bool {
+    link.phase == WorkerPhase::Ready && link.hello.has(Feature::EmptyAcks)
+}
