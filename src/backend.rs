@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `endpoint` | posts JSON with a timeout and a concurrency limit, also for `auth = "hook"` |
+//! | `concurrency_limit` | adapts that limit to the backend, and decides when a request has timed out |
 //! | `failure_streak` | tracks consecutive failures, for the node's status |
 //! | `signature` | signs requests as Standard Webhooks specifies |
 //! | `header_file` | adds extra headers, such as `Authorization` |
@@ -11,6 +12,7 @@
 //! | `chat/request/backend_hooks.rs` | makes these requests, after the middleware and the access rule |
 //! | `node/webhook.rs` | sends the events of `raft/src/state/cluster/outbox.rs` |
 
+mod concurrency_limit;
 pub(crate) mod credentials;
 pub(crate) mod endpoint;
 pub(crate) mod event_hooks;

@@ -8,8 +8,10 @@
 //!   admits it only if the backend is down (`justifies_fallback`). A response is never used after its `expires`.
 //! - A single failed request says nothing about other clients, because someone may have provoked it.
 //! - Requests to the backend have a concurrency limit and a timeout. No client address can take all slots.
+//! - A client waits for a slot while the backend responds to others. No request is sent for a client that has left.
 
 use std::{
+    future::pending,
     net::IpAddr,
     sync::{
         Arc,
@@ -32,13 +34,16 @@ use super::{
 };
 use crate::{
     backend::{
-        endpoint::{Endpoint, JsonRequest, RequestFailure},
+        endpoint::{Endpoint, JsonRequest, PostResult, RequestFailure, is_unreachable_status},
         failure_streak::FailureStreak,
         response::{is_app_refusal, parse_object, refusal_message},
     },
     config::{Config, backend_urls, comparison::fingerprint},
     json::RawJsonObject,
-    limits::{address_quota::ip_to_quota_network, log_throttle::LogThrottle},
+    limits::{
+        address_quota::{AddressQuota, ip_to_quota_network},
+        log_throttle::LogThrottle,
+    },
 };
 
 #[doc(hidden)]
@@ -46,6 +51,8 @@ pub use crate::aliases::auth_hook::*;
 
 /// Maximum concurrent requests from one node to the backend. Further clients wait.
 const HOOK_CONCURRENCY_MAX: usize = 64;
+/// How long a client may wait for a slot. It leaves time for the request before Socket.IO's connect timeout of 45 s.
+const HOOK_SLOT_WAIT_MAX: Duration = Duration::from_secs(40);
 /// Maximum size of a response. All of it may be stored with a session.
 const HOOK_RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// How long the backend counts as down after the last failure of an outage. Meanwhile, clients with a cached response
@@ -85,7 +92,6 @@ struct AuthHookOutage {
     /// The distinct client addresses of those requests, up to [`OUTAGE_ADDRESSES_MIN`].
     addresses: Vec<IpAddr>,
     last_failure: Option<Instant>,
-    last_response: Option<Instant>,
 }
 
 impl AuthHookOutage {
@@ -98,7 +104,7 @@ impl AuthHookOutage {
     }
 
     fn record_response(&mut self) {
-        *self = Self { last_response: Some(Instant::now()), ..Self::default() };
+        *self = Self::default();
     }
 }
 
@@ -115,7 +121,7 @@ enum AuthHookFailure {
     Unreachable(String),
     /// Any other 5xx status. The backend may be unhealthy, or may be failing only for this client.
     ServerError(String),
-    /// The backend is up but did not identify the client: its response is unusable, or no slot became free.
+    /// The backend is up but did not identify the client, because its response is unusable.
     Inconclusive(String),
 }
 
@@ -141,6 +147,13 @@ pub enum AuthHookDenial {
     Final(String),
     /// A transient failure: the backend gave no valid response. The client should retry.
     Passing,
+}
+
+/// Why a login has ended without admitting its client.
+pub(crate) enum LoginFailure {
+    Denied(AuthHookDenial),
+    /// The backend was not asked, because the client left or no slot became free. This is nobody's fault.
+    NotSent,
 }
 
 /// Outcome of a request, for metrics.
@@ -206,8 +219,17 @@ impl AuthHookClient {
     /// If the settings are unusable.
     pub fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
         let (_, forwarded_headers) = backend_urls::parse_hook_settings(config)?;
+        // Some clients give up after a few seconds. In order of arrival, a long queue would send requests only for
+        // clients that are about to.
+        let new_quota = AddressQuota::newest_first;
         Ok(Self {
-            endpoint: Endpoint::open("hook.url", &config.hook.url, config.hook.timeout, HOOK_CONCURRENCY_MAX)?,
+            endpoint: Endpoint::open(
+                "hook.url",
+                &config.hook.url,
+                config.hook.timeout,
+                new_quota,
+                HOOK_CONCURRENCY_MAX,
+            )?,
             forwarded_headers,
             cache_ttl: config.hook.keep,
             url_fingerprint: fingerprint(&config.hook.url),
@@ -233,6 +255,21 @@ impl AuthHookClient {
         now: Duration,
         observe: impl FnOnce(HookOutcome, Duration),
     ) -> Result<AuthHookAdmission, AuthHookDenial> {
+        self.log_in(request, note, now, observe, pending()).await.map_err(|failure| match failure {
+            LoginFailure::Denied(denial) => denial,
+            LoginFailure::NotSent => AuthHookDenial::Passing,
+        })
+    }
+
+    /// Like [`admit`](Self::admit), but stops waiting for a slot once `abandoned` completes.
+    pub(crate) async fn log_in(
+        &self,
+        request: &AuthHookRequest<'_>,
+        note: Option<Vec<u8>>,
+        now: Duration,
+        observe: impl FnOnce(HookOutcome, Duration),
+        abandoned: impl Future<Output = ()>,
+    ) -> Result<AuthHookAdmission, LoginFailure> {
         let body = self.request_body(request);
         let request_hash = hash_hook_request(request.namespace, &body);
 
@@ -251,14 +288,27 @@ impl AuthHookClient {
         }
 
         let begun = Instant::now();
-        let result = self.request_and_record(body, request.address, now).await;
+        let mut sent_at = begun;
+        let body = with_address(body, request.address);
+        let response = tokio::select! {
+            response = self.request(&body, request.address, abandoned, &mut sent_at) => response,
+            // A known client waits for one timeout of an outage, however long the backend's queue was before.
+            () = self.endpoint.wait_for_silence(), if fallback.is_some() => {
+                Some(Err(RequestFailure::Timeout(self.endpoint.timeout)))
+            }
+        };
+        let response = response.ok_or(LoginFailure::NotSent)?;
+        let now = now + begun.elapsed();
+        let result = self.parse_and_record(response, body, request.address, now);
         let outcome = match &result {
             Ok(BackendDecision::Admitted(..)) => HookOutcome::LetIn,
             Ok(BackendDecision::Refused(_)) => HookOutcome::Refused,
             Err(_) => HookOutcome::Failed,
         };
-        observe(outcome, begun.elapsed());
+        observe(outcome, sent_at.elapsed());
 
+        let fallback = fallback.filter(|admission| admission.identity.expires.is_none_or(|expires| expires > now));
+        let passing = LoginFailure::Denied(AuthHookDenial::Passing);
         match result {
             Ok(BackendDecision::Admitted(identity, response)) => {
                 self.has_admitted.store(true, Relaxed);
@@ -270,9 +320,9 @@ impl AuthHookClient {
                 };
                 Ok(AuthHookAdmission { identity, note: serde_json::to_vec(&cached).ok() })
             }
-            Ok(BackendDecision::Refused(reason)) => Err(AuthHookDenial::Final(reason)),
-            Err(failure) if self.justifies_fallback(&failure, begun) => fallback.ok_or(AuthHookDenial::Passing),
-            Err(_) => Err(AuthHookDenial::Passing),
+            Ok(BackendDecision::Refused(reason)) => Err(LoginFailure::Denied(AuthHookDenial::Final(reason))),
+            Err(failure) if self.justifies_fallback(&failure, begun) => fallback.ok_or(passing),
+            Err(_) => Err(passing),
         }
     }
 
@@ -287,32 +337,48 @@ impl AuthHookClient {
     /// True if this failure of a request sent at `begun` lies with the backend, rather than with the one client.
     fn justifies_fallback(&self, failure: &AuthHookFailure, begun: Instant) -> bool {
         match failure {
-            AuthHookFailure::Unreachable(_) => !self.has_responded_since(begun),
+            AuthHookFailure::Unreachable(_) => !self.has_responded_since(begun) || self.is_backend_down(),
             AuthHookFailure::ServerError(_) => self.is_backend_down(),
             AuthHookFailure::Inconclusive(_) => false,
         }
     }
 
-    async fn request_and_record(
+    /// Waits for a slot and posts `body`, noting the time in `sent_at`. Returns `None` if the client has `abandoned`
+    /// its login, or the backend is too busy, which does not mean that it is down.
+    async fn request(
         &self,
-        mut body: Value,
+        body: &Value,
         address: IpAddr,
-        now: Duration,
-    ) -> Result<BackendDecision, AuthHookFailure> {
-        body["address"] = address.to_canonical().to_string().into();
+        abandoned: impl Future<Output = ()>,
+        sent_at: &mut Instant,
+    ) -> Option<PostResult> {
+        let slot = tokio::select! {
+            biased;
+            () = abandoned => return None,
+            slot = self.endpoint.acquire_slot(address, HOOK_SLOT_WAIT_MAX) => slot,
+        };
+        let slot = match slot {
+            Ok(slot) => slot,
+            Err(RequestFailure::Busy(_)) => return None,
+            Err(failure) => return Some(Err(failure)),
+        };
         let request = JsonRequest {
             headers: HeaderMap::new(),
             body: body.to_string(),
             response_bytes_max: HOOK_RESPONSE_BYTES_MAX,
             is_idempotent: false,
         };
-        // Having no free slot does not mean that the backend is down, only that it is busy.
-        let _slot = self
-            .endpoint
-            .acquire_slot(address)
-            .await
-            .map_err(|busy| AuthHookFailure::Inconclusive(busy.to_string()))?;
-        let response = self.endpoint.post(request).await;
+        *sent_at = Instant::now();
+        Some(self.endpoint.post_in_slot(slot, request).await)
+    }
+
+    fn parse_and_record(
+        &self,
+        response: PostResult,
+        body: Value,
+        address: IpAddr,
+        now: Duration,
+    ) -> Result<BackendDecision, AuthHookFailure> {
         let is_connect_failure = matches!(response, Err(RequestFailure::Connect(_)));
         let result = match response {
             Ok(response) => self.parse_response(response.status(), response.body(), now),
@@ -327,8 +393,10 @@ impl AuthHookClient {
     /// Retries the last request if the backend has never worked. The result is recorded, but admits nobody.
     pub(crate) async fn retry_failed_request(&self, now: Duration) {
         let failed = self.failed_request.lock().clone();
-        if let Some(FailedRequest { body, address }) = failed {
-            _ = self.request_and_record(body, address, now).await;
+        if let Some(FailedRequest { body, address }) = failed
+            && let Some(response) = self.request(&body, address, pending(), &mut Instant::now()).await
+        {
+            _ = self.parse_and_record(response, body, address, now);
         }
     }
 
@@ -354,9 +422,7 @@ impl AuthHookClient {
                 "status {status} with an HTML or text body, probably from a firewall or a CSRF check. To refuse a \
                  client permanently, respond with JSON such as {{ \"message\": \"log in first\" }}"
             ))),
-            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-                Err(AuthHookFailure::Unreachable(format!("status {status}")))
-            }
+            code if is_unreachable_status(code) => Err(AuthHookFailure::Unreachable(format!("status {status}"))),
             code if code.is_server_error() => Err(AuthHookFailure::ServerError(format!("status {status}"))),
             _ => Err(AuthHookFailure::Inconclusive(format!("status {status}"))),
         }
@@ -400,8 +466,9 @@ impl AuthHookClient {
             && outage.last_failure.is_some_and(|last| last.elapsed() < HOOK_OUTAGE_WINDOW)
     }
 
+    /// Responses that are older than the timeout do not count, because the client may have waited much longer.
     fn has_responded_since(&self, begun: Instant) -> bool {
-        self.outage.lock().last_response.is_some_and(|at| at >= begun)
+        self.endpoint.last_response_at().is_some_and(|at| at >= begun && at.elapsed() < self.endpoint.timeout)
     }
 
     fn record_result<T>(&self, result: &Result<T, AuthHookFailure>, address: IpAddr, is_connect_failure: bool) {
@@ -432,6 +499,11 @@ impl AuthHookClient {
         }
         self.failures.record_failure(why, is_connect_failure);
     }
+}
+
+fn with_address(mut body: Value, address: IpAddr) -> Value {
+    body["address"] = address.to_canonical().to_string().into();
+    body
 }
 
 fn hash_hook_request(namespace: &str, body: &Value) -> Vec<u8> {

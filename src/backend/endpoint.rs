@@ -1,26 +1,59 @@
-//! Posts JSON to one URL of the application's backend, with a timeout and a concurrency limit. No single client address
-//! can take all slots.
+//! Posts JSON to one URL of the application's backend. Requests that clients cause first wait for a *slot*. The number
+//! of slots follows the [`ConcurrencyLimit`], and no single client address can take them all.
 
-use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    net::IpAddr,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, Uri, header};
+use http::{HeaderMap, Request, Response, StatusCode, Uri, header};
 use http_body_util::Full;
-use tokio::time::timeout;
+use parking_lot::Mutex;
+use tokio::{
+    sync::oneshot,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
-use super::header_file::HeaderFile;
+use super::{
+    concurrency_limit::{ConcurrencyLimit, RequestState},
+    header_file::HeaderFile,
+};
 use crate::{
     config::backend_urls::parse_url_setting,
     http_client::{HttpClient, Idempotent},
-    limits::address_quota::{AddressQuota, QuotaPermit},
+    limits::{
+        address_quota::{AddressQuota, QuotaPermit},
+        log_throttle::LogThrottle,
+        outcomes::RECENT_WINDOW,
+    },
 };
+
+/// How often a request that is older than the timeout is checked, per timeout.
+const CHECKS_PER_TIMEOUT: u32 = 10;
+
+pub type PostResult = Result<Response<Bytes>, RequestFailure>;
 
 pub struct Endpoint {
     url: Uri,
-    pub client: HttpClient,
-    quota: AddressQuota,
+    pub client: Arc<HttpClient>,
     pub timeout: Duration,
     header_file: Arc<HeaderFile>,
+    slots: Arc<Slots>,
+    /// One task per request that holds a slot, because the request may outlive its caller.
+    requests: Mutex<JoinSet<()>>,
+}
+
+struct Slots {
+    /// The setting that holds the URL.
+    setting: &'static str,
+    quota: AddressQuota,
+    limit: Mutex<ConcurrencyLimit>,
+    log_throttle: LogThrottle,
 }
 
 pub struct JsonRequest {
@@ -34,7 +67,7 @@ pub struct JsonRequest {
 /// Why a request has no usable response.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RequestFailure {
-    /// No slot became free within the timeout. Names whose limit was hit, e.g. "this node".
+    /// No slot became free in time, which is not the backend's failure. Names whose limit was hit, e.g. "this node".
     Busy(&'static str),
     Timeout(Duration),
     Connect(String),
@@ -54,23 +87,97 @@ impl fmt::Display for RequestFailure {
 impl Endpoint {
     /// # Errors
     /// If the URL is unusable. The error names its `setting`.
-    pub fn open(setting: &str, url: &str, timeout: Duration, concurrency_max: usize) -> Result<Self, String> {
+    pub fn open(
+        setting: &'static str,
+        url: &str,
+        timeout: Duration,
+        new_quota: fn(usize) -> AddressQuota,
+        concurrency_max: usize,
+    ) -> Result<Self, String> {
         let url = parse_url_setting(url).map_err(|why| format!("{setting} {why}"))?;
         let client = HttpClient::from_env(&url).map_err(|why| format!("{setting}: {why}"))?;
-        Ok(Self { url, client, quota: AddressQuota::new(concurrency_max), timeout, header_file: Arc::default() })
+        let slots = Slots {
+            setting,
+            quota: new_quota(concurrency_max),
+            limit: Mutex::new(ConcurrencyLimit::new(concurrency_max, timeout)),
+            log_throttle: LogThrottle::new(RECENT_WINDOW),
+        };
+        Ok(Self {
+            url,
+            client: Arc::new(client),
+            timeout,
+            header_file: Arc::default(),
+            slots: Arc::new(slots),
+            requests: Mutex::default(),
+        })
     }
 
     pub fn set_header_file(&mut self, file: &Arc<HeaderFile>) {
         self.header_file = file.clone();
     }
 
-    /// Waits for a slot for this client address. The wait has a separate timeout, because under overload every request
-    /// would otherwise be sent with too little time left, and all would fail.
-    pub async fn acquire_slot(&self, address: IpAddr) -> Result<QuotaPermit, RequestFailure> {
-        timeout(self.timeout, self.quota.acquire(address)).await.map_err(|_| RequestFailure::Busy("this node"))
+    /// How long the oldest request has been waiting for a slot. Zero if none is waiting.
+    pub fn queue_age(&self) -> Duration {
+        self.slots.quota.queue_age()
     }
 
-    pub async fn post(&self, request: JsonRequest) -> Result<Response<Bytes>, RequestFailure> {
+    /// Returns a warning for the node's status if the backend was saturated recently, and still responds.
+    pub fn saturation_warning(&self) -> Option<String> {
+        let limit = self.slots.limit.lock();
+        let is_saturated = limit.saturated_at()?.elapsed() < RECENT_WINDOW && !limit.is_stalled(Instant::now());
+        is_saturated.then(|| self.slots.describe_saturation())
+    }
+
+    /// When the backend last responded to a request in a slot, with any status of its own.
+    pub fn last_response_at(&self) -> Option<Instant> {
+        self.slots.limit.lock().last_response_at()
+    }
+
+    /// Completes once the backend has responded to nobody for one timeout, counted from now at the earliest.
+    pub async fn wait_for_silence(&self) {
+        let mut remaining = self.timeout;
+        while !remaining.is_zero() {
+            sleep(remaining).await;
+            remaining = self.last_response_at().map_or(Duration::ZERO, |at| self.timeout.saturating_sub(at.elapsed()));
+        }
+    }
+
+    /// Waits for a slot for this client address: for `wait_max` while the backend responds, otherwise for one timeout.
+    /// The wait does not shorten the request's own timeout, or under overload all requests would fail.
+    pub async fn acquire_slot(&self, address: IpAddr, wait_max: Duration) -> Result<QuotaPermit, RequestFailure> {
+        let stalled = async {
+            sleep(self.timeout).await;
+            while !self.slots.limit.lock().is_stalled(Instant::now()) {
+                sleep(self.timeout / CHECKS_PER_TIMEOUT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            slot = self.slots.quota.acquire(address) => Ok(slot),
+            () = stalled => Err(RequestFailure::Timeout(self.timeout)),
+            () = sleep(wait_max) => Err(RequestFailure::Busy("this node")),
+        }
+    }
+
+    /// Posts a request that a client has caused. It keeps its slot for as long as the backend may be working on it,
+    /// even if it times out or this future is dropped.
+    pub async fn post_in_slot(&self, slot: QuotaPermit, request: JsonRequest) -> PostResult {
+        let (result_tx, result_rx) = oneshot::channel();
+        let request = self.slots.clone().run_request(slot, self.fetch(request)?, self.timeout, result_tx);
+        {
+            let mut requests = self.requests.lock();
+            while requests.try_join_next().is_some() {}
+            requests.spawn(request);
+        }
+        result_rx.await.unwrap_or(Err(RequestFailure::Timeout(self.timeout)))
+    }
+
+    /// Posts a request without a slot, for a caller that sends one at a time. It is cancelled after the timeout.
+    pub async fn post(&self, request: JsonRequest) -> PostResult {
+        timeout(self.timeout, self.fetch(request)?).await.map_err(|_| RequestFailure::Timeout(self.timeout))?
+    }
+
+    fn fetch(&self, request: JsonRequest) -> Result<impl Future<Output = PostResult> + use<>, RequestFailure> {
         let JsonRequest { headers, body, response_bytes_max, is_idempotent } = request;
         let mut request = Request::post(&self.url)
             .header(header::CONTENT_TYPE, "application/json")
@@ -82,9 +189,76 @@ impl Endpoint {
         if is_idempotent {
             request.extensions_mut().insert(Idempotent);
         }
-        let response = timeout(self.timeout, self.client.fetch(request, response_bytes_max)).await;
-        response.map_err(|_| RequestFailure::Timeout(self.timeout))?.map_err(|error| {
-            if error.is_connect { RequestFailure::Connect(error.why) } else { RequestFailure::Other(error.why) }
+        let client = self.client.clone();
+        Ok(async move {
+            client.fetch(request, response_bytes_max).await.map_err(|error| {
+                if error.is_connect { RequestFailure::Connect(error.why) } else { RequestFailure::Other(error.why) }
+            })
         })
     }
+}
+
+impl Slots {
+    /// Holds the slot until the request is answered or lost. Drops `result_tx` when the request times out.
+    async fn run_request(
+        self: Arc<Self>,
+        _slot: QuotaPermit,
+        response: impl Future<Output = PostResult>,
+        timeout: Duration,
+        result_tx: oneshot::Sender<PostResult>,
+    ) {
+        let id = self.update(ConcurrencyLimit::begin);
+        let mut result_tx = Some(result_tx);
+        let mut response = pin!(response);
+        let mut until_check = timeout;
+        let result = loop {
+            if let Ok(result) = tokio::time::timeout(until_check, &mut response).await {
+                break result;
+            }
+            match self.update(|limit, now| limit.check(id, now)) {
+                RequestState::Awaited => {}
+                RequestState::TimedOut => result_tx = None,
+                RequestState::Lost => break Err(RequestFailure::Timeout(timeout)),
+            }
+            until_check = timeout / CHECKS_PER_TIMEOUT;
+        };
+
+        if result.as_ref().is_ok_and(|response| !is_unreachable_status(response.status())) {
+            let is_saturated = self.update(|limit, now| {
+                limit.end_with_response(id, now);
+                limit.saturated_at() == Some(now)
+            });
+            if is_saturated && self.log_throttle.is_due("saturated") {
+                tracing::warn!("{}", self.describe_saturation());
+            }
+        } else {
+            self.update(|limit, now| limit.end_without_response(id, now));
+        }
+        if let Some(result_tx) = result_tx {
+            // An error means that the caller no longer waits.
+            _ = result_tx.send(result);
+        }
+    }
+
+    /// Changes the limit, and resizes the quota to match.
+    fn update<T>(&self, change: impl FnOnce(&mut ConcurrencyLimit, Instant) -> T) -> T {
+        let mut limit = self.limit.lock();
+        let now = Instant::now();
+        let result = change(&mut limit, now);
+        self.quota.resize(limit.slots(now));
+        result
+    }
+
+    fn describe_saturation(&self) -> String {
+        format!(
+            "{}: your backend is saturated. It responds, but within the last minute clients have asked for more than \
+             it can handle, so they had to wait. If this continues, add capacity to it",
+            self.setting
+        )
+    }
+}
+
+/// True for the statuses with which a load balancer reports that the backend did not respond.
+pub fn is_unreachable_status(status: StatusCode) -> bool {
+    matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
 }

@@ -4,11 +4,11 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::StatusCode;
-use parking_lot::Mutex;
 use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout},
+    sync::{Semaphore, watch},
+    time::{Instant, sleep, sleep_until, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
     credentials::BackendCredentials,
@@ -21,26 +21,40 @@ use crate::{
     config::{Backend, FullConfig},
     http_client::status_and_body,
     json,
-    limits::log_throttle::LogThrottle,
+    limits::{address_quota::AddressQuota, log_throttle::LogThrottle},
 };
 
-/// Maximum concurrent requests per node. They do not share slots with the auth hook, so they never delay a login.
+/// Maximum concurrent checks per node, and as many forwarded events.
 const EVENT_HOOK_CONCURRENCY_MAX: usize = 256;
+/// How many timeouts an event waits for one of the node's slots. By default, that leaves time for the request within
+/// the `ackTimeout` that the manual recommends.
+const SLOT_WAIT_TIMEOUTS: u32 = 2;
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Client for the backend, configured by the `backend.*` settings.
 pub struct EventHooks {
     settings: Backend,
-    endpoint: Endpoint,
+    /// Logins, checks and forwarded events each have their own slots, so that a slow kind never delays a fast one.
+    check_endpoint: Endpoint,
+    forward_endpoint: Endpoint,
     signer: Arc<RequestSigner>,
     /// Events for the backend, from their arrival until they are processed.
     pub queued: JobTracker,
     /// The queued events that have been sent to the backend.
     pub in_flight: JobTracker,
     /// No request starts after this time, because an upgrade in place could not wait for it.
-    cutoff: Mutex<Option<Instant>>,
+    cutoff: watch::Sender<Option<Instant>>,
     pub failures: FailureStreak,
     log_throttle: LogThrottle,
+}
+
+/// Who causes a request, and for which event.
+pub struct EventSender<'a> {
+    pub is_check: bool,
+    pub address: IpAddr,
+    pub user_slots: &'a Semaphore,
+    /// Cancelled when the node is told to stop.
+    pub told_to_stop: &'a CancellationToken,
 }
 
 impl EventHooks {
@@ -49,16 +63,21 @@ impl EventHooks {
         if config.backend.check.is_empty() && config.backend.forward.is_empty() {
             return Ok(None);
         }
-        let mut endpoint =
-            Endpoint::open("backend.url", &config.backend.url, config.hook.timeout, EVENT_HOOK_CONCURRENCY_MAX)?;
-        endpoint.set_header_file(&credentials.headers);
+        let open_endpoint = || {
+            let (url, timeout) = (&config.backend.url, config.hook.timeout);
+            let mut endpoint =
+                Endpoint::open("backend.url", url, timeout, AddressQuota::new, EVENT_HOOK_CONCURRENCY_MAX)?;
+            endpoint.set_header_file(&credentials.headers);
+            Ok::<_, String>(endpoint)
+        };
         Ok(Some(Self {
             settings: config.backend.clone(),
-            endpoint,
+            check_endpoint: open_endpoint()?,
+            forward_endpoint: open_endpoint()?,
             signer: credentials.signer.clone(),
             queued: JobTracker::default(),
             in_flight: JobTracker::default(),
-            cutoff: Mutex::default(),
+            cutoff: watch::Sender::default(),
             failures: FailureStreak::default(),
             log_throttle: LogThrottle::new(FAILURE_LOG_INTERVAL),
         }))
@@ -73,38 +92,79 @@ impl EventHooks {
     }
 
     pub fn timeout(&self) -> Duration {
-        self.endpoint.timeout
+        self.check_endpoint.timeout
+    }
+
+    /// How long the oldest event has been waiting for one of the node's slots.
+    pub fn queue_age(&self) -> Duration {
+        self.check_endpoint.queue_age().max(self.forward_endpoint.queue_age())
+    }
+
+    /// Returns a warning for the node's status if the backend fails, or else if it is saturated.
+    pub fn warning(&self) -> Option<String> {
+        let failure = self.failures.last_failure().map(|failure| failure.why);
+        failure
+            .or_else(|| self.check_endpoint.saturation_warning())
+            .or_else(|| self.forward_endpoint.saturation_warning())
     }
 
     pub fn cutoff(&self) -> Option<Instant> {
-        *self.cutoff.lock()
+        *self.cutoff.borrow()
     }
 
     pub fn set_cutoff(&self, cutoff: Option<Instant>) {
-        *self.cutoff.lock() = cutoff;
+        self.cutoff.send_replace(cutoff);
+    }
+
+    async fn wait_for_cutoff(&self) {
+        let mut cutoff_rx = self.cutoff.subscribe();
+        loop {
+            let cutoff = *cutoff_rx.borrow_and_update();
+            tokio::select! {
+                () = sleep_until(cutoff.unwrap_or_else(Instant::now)), if cutoff.is_some() => return,
+                _ = cutoff_rx.changed() => {}
+            }
+        }
     }
 
     /// Waits for a per-user and a per-node slot, then signs and posts the request. `now` reads the cluster time.
     pub async fn post(
         &self,
         id: &str,
-        user_slots: &Semaphore,
-        address: IpAddr,
+        sender: EventSender<'_>,
         mut request: JsonRequest,
         now: impl FnOnce() -> Duration,
     ) -> Result<(StatusCode, Bytes), RequestFailure> {
+        let endpoint = if sender.is_check { &self.check_endpoint } else { &self.forward_endpoint };
+        let too_late = || {
+            RequestFailure::Other(
+                "a request was not sent, because an upgrade in place could not wait for it".to_owned(),
+            )
+        };
         let _user_slot =
-            timeout(self.timeout(), user_slots.acquire()).await.map_err(|_| RequestFailure::Busy("one user"))?;
-        let _slot = self.endpoint.acquire_slot(address).await?;
+            timeout(self.timeout(), sender.user_slots.acquire()).await.map_err(|_| RequestFailure::Busy("one user"))?;
+        let slot = tokio::select! {
+            biased;
+            slot = endpoint.acquire_slot(sender.address, self.timeout() * SLOT_WAIT_TIMEOUTS) => slot?,
+            () = self.wait_for_cutoff() => return Err(too_late()),
+        };
         let _in_flight = self.in_flight.begin();
         if self.cutoff().is_some_and(|cutoff| cutoff <= Instant::now()) {
-            return Err(RequestFailure::Other(
-                "a request was not sent, because an upgrade in place could not wait for it".to_owned(),
-            ));
+            return Err(too_late());
         }
         request.body = json::portable_json(&request.body);
         request.headers = self.signer.headers(id, now(), &request.body);
-        self.endpoint.post(request).await.map(status_and_body)
+
+        // A stop or an upgrade waits for one timeout, but not for the backend's whole queue.
+        let abandoned = async {
+            sleep(self.timeout()).await;
+            sender.told_to_stop.run_until_cancelled(self.wait_for_cutoff()).await;
+        };
+        tokio::select! {
+            biased;
+            response = endpoint.post_in_slot(slot, request) => response.map(status_and_body),
+            () = abandoned => Err(RequestFailure::Timeout(self.timeout())),
+        }
     }
 
     /// Records the outcome of a request, for the log and for the node's status.

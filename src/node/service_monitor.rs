@@ -270,6 +270,13 @@ impl Node {
         problems
     }
 
+    /// A saturated auth hook is only a warning. It is no problem of this node, so it must not affect a deploy.
+    pub(crate) fn authentication_warning(&self) -> Option<String> {
+        let problem = self.authentication_problem().map(|problem| problem.why);
+        let AuthMode::Hook(hook) = &self.chat.auth.mode else { return problem };
+        problem.or_else(|| hook.endpoint.saturation_warning())
+    }
+
     pub(crate) fn authentication_problem(&self) -> Option<ServiceProblem> {
         match &self.chat.auth.mode {
             AuthMode::Open => None,

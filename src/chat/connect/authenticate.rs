@@ -1,11 +1,14 @@
 //! Authenticates a connecting client: by the name it claims, by its token, or through the application's backend.
 
+use std::pin::pin;
+
 use moim_raft::{
     Ticket,
     command::{Command, SessionEpoch},
     level,
 };
 use serde_json::value::RawValue;
+use tokio::time::{sleep, timeout};
 
 use super::{
     denial::Denial,
@@ -14,9 +17,10 @@ use super::{
 use crate::{
     auth::{
         AuthHookClient, AuthMode,
-        hook::{AuthHookAdmission, AuthHookDenial},
+        hook::{AuthHookAdmission, AuthHookDenial, AuthHookRequest, LoginFailure},
     },
     chat::Chat,
+    client::Transport,
     limits::outcomes::ClientCause,
     session::{connect::Connect, connect_error::ConnectRefusal, pid_hashes},
     socketio::{SocketRef, service},
@@ -85,15 +89,48 @@ impl Chat {
         });
 
         let hook_request = request.hook_request(transport.client_address().ip())?;
-        let observe = |outcome, took| self.metrics.record_hook_request(outcome, took);
-        let admitted = hook.admit(&hook_request, stored_note, self.cluster_time(), observe).await;
-        let AuthHookAdmission { identity, note } = admitted.map_err(|denied| match denied {
-            AuthHookDenial::Final(reason) => {
+        let admitted = self.wait_for_hook(hook, &hook_request, stored_note, &transport).await;
+        let AuthHookAdmission { identity, note } = admitted.map_err(|failure| match failure {
+            LoginFailure::Denied(AuthHookDenial::Final(reason)) => {
                 Denial::new(ClientCause::Application, ConnectRefusal::Unauthorized(reason))
             }
-            AuthHookDenial::Passing => Denial::new(ClientCause::Hook, ConnectRefusal::Cut),
+            LoginFailure::Denied(AuthHookDenial::Passing) => Denial::new(ClientCause::Hook, ConnectRefusal::Cut),
+            LoginFailure::NotSent => ConnectRefusal::Cut.into(),
         })?;
         Ok(IdentifiedClient { session_note: note, ..request.into_client(&self.auth, Some(identity))? })
+    }
+
+    async fn wait_for_hook(
+        &self,
+        hook: &AuthHookClient,
+        request: &AuthHookRequest<'_>,
+        note: Option<Vec<u8>>,
+        transport: &Transport,
+    ) -> Result<AuthHookAdmission, LoginFailure> {
+        // A node that is stopping still admits clients, but sends those in a long queue to another node.
+        let stopping = async {
+            sleep(hook.endpoint.timeout).await;
+            self.told_to_stop.cancelled().await;
+        };
+        let abandoned = async {
+            tokio::select! {
+                () = transport.closed() => {}
+                () = stopping => {}
+            }
+        };
+        let observe = |outcome, took| self.metrics.record_hook_request(outcome, took);
+        let mut login = pin!(hook.log_in(request, note, self.cluster_time(), observe, abandoned));
+
+        // A client that waits for a saturated backend, or gives up, must not count as one that this node has left
+        // without a reply. If the backend fails instead, the client counts as refused.
+        let early_result = timeout(hook.endpoint.timeout, &mut login).await;
+        if matches!(early_result, Err(_) | Ok(Err(LoginFailure::NotSent))) {
+            transport.settle_arrival();
+        }
+        match early_result {
+            Ok(result) => result,
+            Err(_) => login.await,
+        }
     }
 
     /// Stores the backend's note with a session. Without a note, the backend is called again when the client

@@ -29,7 +29,7 @@ use super::{
 use crate::{
     backend::{
         endpoint::{JsonRequest, RequestFailure},
-        event_hooks::EventHooks,
+        event_hooks::{EventHooks, EventSender},
         response::{self, BackendRefusal, ParsedResponse},
     },
     chat::{
@@ -114,11 +114,19 @@ pub(super) struct HookState {
     consecutive_timeouts: u8,
     last_request_ended_at: Option<Instant>,
     current_event_fails_fast: bool,
+    /// True if the last request got no slot. Its refusal says nothing about this node's settings, or the backend's health.
+    was_busy: bool,
 }
 
 impl HookState {
     pub fn new(client_address: IpAddr) -> Self {
-        Self { client_address, consecutive_timeouts: 0, last_request_ended_at: None, current_event_fails_fast: false }
+        Self {
+            client_address,
+            consecutive_timeouts: 0,
+            last_request_ended_at: None,
+            current_event_fails_fast: false,
+            was_busy: false,
+        }
     }
 
     pub fn begin_event(&mut self, job: Option<&HookJob>) {
@@ -128,7 +136,9 @@ impl HookState {
             self.consecutive_timeouts >= CONSECUTIVE_TIMEOUTS_MAX && waited_behind_last_request;
     }
 
-    fn end_request(&mut self, is_timeout: bool) {
+    fn end_request(&mut self, failure: Option<&RequestFailure>) {
+        self.was_busy = matches!(failure, Some(RequestFailure::Busy(_)));
+        let is_timeout = self.was_busy || matches!(failure, Some(RequestFailure::Timeout(_)));
         self.consecutive_timeouts = if is_timeout { self.consecutive_timeouts.saturating_add(1) } else { 0 };
         self.last_request_ended_at = Some(Instant::now());
     }
@@ -213,6 +223,7 @@ impl EventWorker {
         let checked = self.call_backend(hooks, BackendRequestKind::Check, body, response_bytes_max, parse).await;
 
         if name == MESSAGE_EVENT
+            && !self.hook_state.was_busy
             && let Err(refused) = &checked
         {
             self.record_refused_message(refused);
@@ -273,13 +284,20 @@ impl EventWorker {
 
         let began = Instant::now();
         let id = format!("req_{}", bytes_to_url_safe_chars(&random_bytes::<20>()));
-        let is_idempotent = matches!(kind, BackendRequestKind::Check);
-        let request = JsonRequest { headers: HeaderMap::new(), body, response_bytes_max, is_idempotent };
-        let user_slots = &self.budget.backend_requests;
-        let address = self.hook_state.client_address;
-        let response = hooks.post(&id, user_slots, address, request, || self.chat.cluster_time()).await;
-        let is_timeout = matches!(response, Err(RequestFailure::Timeout(_) | RequestFailure::Busy(_)));
-        self.hook_state.end_request(is_timeout);
+        let is_check = matches!(kind, BackendRequestKind::Check);
+        let request = JsonRequest { headers: HeaderMap::new(), body, response_bytes_max, is_idempotent: is_check };
+        let sender = EventSender {
+            is_check,
+            address: self.hook_state.client_address,
+            user_slots: &self.budget.backend_requests,
+            told_to_stop: &self.chat.told_to_stop,
+        };
+        let response = hooks.post(&id, sender, request, || self.chat.cluster_time()).await;
+        self.hook_state.end_request(response.as_ref().err());
+        if let Err(busy @ RequestFailure::Busy(_)) = response {
+            tracing::debug!("backend.url: {busy}");
+            return Err(BACKEND_UNAVAILABLE.into());
+        }
         let result = response.map_err(HookError::Failed).and_then(|(status, body)| parse(status, &body));
 
         let (outcome, failure) = match &result {

@@ -21,7 +21,7 @@ use crate::{
     },
     client::pending_work_tracker::JobGuard,
     config::FullConfig,
-    limits::log_throttle::LogThrottle,
+    limits::{address_quota::AddressQuota, log_throttle::LogThrottle},
     node::Node,
     observe::metrics::{BackendOutcome, BackendRequestKind},
 };
@@ -84,7 +84,8 @@ impl WebhookSender {
             webhook.events.iter().cloned().collect()
         };
         let concurrency_max = 1;
-        let mut endpoint = Endpoint::open("webhook.url", &webhook.url, webhook.timeout, concurrency_max)?;
+        let mut endpoint =
+            Endpoint::open("webhook.url", &webhook.url, webhook.timeout, AddressQuota::new, concurrency_max)?;
         endpoint.set_header_file(credentials.webhook_headers());
         Ok(Some(Self {
             endpoint,

@@ -1,0 +1,243 @@
+//! Decides how many requests a node may have at one backend, and how long each is awaited.
+//!
+//! **The limit** starts at its maximum, because a queue and a long distance look alike until responses arrive, and it
+//! stays there while they are *timely* (within the timeout). A *late* response that no timely one has overtaken shows a
+//! queue at the backend. The limit then falls to what the backend completes for this node in half a timeout (Little's
+//! law), and grows again with timely responses. Each node sees the queue that all of them cause, so they need no
+//! coordination. A request that gets no response leaves the limit alone: it may hang on one client's data.
+//!
+//! **The timeout** of a request restarts on *progress*, which is a response to a request that was ahead of it. The
+//! requests that overran the backend before the limit fell are therefore finished, instead of being sent again.
+//!
+//! **A request that has timed out** is still work for the backend, and keeps its slot until it is answered or *lost*.
+//! It is lost after a long time without progress, or once a timely response shows that it is in no queue. If no
+//! request makes progress, one more is allowed as a probe, so that a backend that has returned is noticed. If all slots
+//! were held by requests that got lost, they may be in a very long queue, so only probes are sent until one is answered.
+//!
+//! The limit on handshakes (`client::admission`) cannot be used here. It steers towards a fixed delay, which a distant
+//! backend never meets.
+//!
+//! This module does no I/O and reads no clock. The simulations in its tests are its specification.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+/// Fewer requests than this may all be slow because of their own data, so they are no evidence of a queue.
+const QUEUE_REQUESTS_MIN: usize = 8;
+/// The limit grows quickly while the latency is below this fraction of the timeout, and slowly above it.
+const TARGET_LATENCY: f64 = 0.5;
+/// Slow growth, in slots per round trip. It evens out the limits of the nodes.
+const LINEAR_GROWTH: f64 = 0.25;
+/// Requests that are sent within this fraction of the timeout may reach the backend in any order.
+const REORDERING: f64 = 0.2;
+/// Timeouts without progress that a request is given if the backend is known to have a queue.
+const QUEUED_TIMEOUTS: u32 = 3;
+/// This fraction of the maximum is a burst, which may have caused a queue before there is any evidence of one.
+const BURST: f64 = 0.25;
+const BURST_TIMEOUTS: u32 = 2;
+/// Timeouts without progress after which a request is lost.
+const LOST_TIMEOUTS: u32 = 10;
+/// Timeouts without any request after which the limit returns to its maximum.
+const IDLE_TIMEOUTS: u32 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RequestId(u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestState {
+    Awaited,
+    /// Its client is told so, but it keeps its slot.
+    TimedOut,
+    /// It must be ended, which frees its slot.
+    Lost,
+}
+
+struct Request {
+    sent_at: Instant,
+    first_progress_at: Option<Instant>,
+    progress_at: Option<Instant>,
+    is_overtaken: bool,
+    state: RequestState,
+}
+
+impl Request {
+    fn time_without_progress(&self, now: Instant) -> Duration {
+        now - self.progress_at.unwrap_or(self.sent_at)
+    }
+}
+
+pub struct ConcurrencyLimit {
+    timeout: Duration,
+    max: f64,
+    limit: f64,
+    sends_only_probes: bool,
+    next_id: u64,
+    in_flight: BTreeMap<RequestId, Request>,
+    /// When the latest responses arrived, oldest first.
+    responses: VecDeque<Instant>,
+    last_request_ended_at: Option<Instant>,
+    saturated_at: Option<Instant>,
+}
+
+impl ConcurrencyLimit {
+    pub fn new(max: usize, timeout: Duration) -> Self {
+        Self {
+            timeout,
+            max: max as f64,
+            limit: max as f64,
+            sends_only_probes: false,
+            next_id: 0,
+            in_flight: BTreeMap::new(),
+            responses: VecDeque::new(),
+            last_request_ended_at: None,
+            saturated_at: None,
+        }
+    }
+
+    /// How many requests may be in flight now.
+    pub fn slots(&self, now: Instant) -> usize {
+        let needs_probe = self.in_flight.values().all(|request| request.time_without_progress(now) >= self.timeout);
+        let limit = if self.sends_only_probes { 1 } else { self.limit as usize };
+        if needs_probe { limit.max(self.in_flight.len() + 1) } else { limit }
+    }
+
+    pub fn last_response_at(&self) -> Option<Instant> {
+        self.responses.back().copied()
+    }
+
+    /// When the backend was last seen to respond steadily, but to fewer requests than there are.
+    pub fn saturated_at(&self) -> Option<Instant> {
+        self.saturated_at
+    }
+
+    /// True if requests time out and none is answered.
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        self.last_response_at().is_none_or(|at| now - at >= self.timeout)
+            && self.in_flight.values().next().is_some_and(|oldest| oldest.state != RequestState::Awaited)
+    }
+
+    pub fn begin(&mut self, now: Instant) -> RequestId {
+        let has_been_idle = self.in_flight.is_empty()
+            && self.last_request_ended_at.is_some_and(|at| now - at >= self.timeout * IDLE_TIMEOUTS);
+        if has_been_idle {
+            self.limit = self.max;
+            self.sends_only_probes = false;
+        }
+        let id = RequestId(self.next_id);
+        self.next_id += 1;
+        let request = Request {
+            sent_at: now,
+            first_progress_at: None,
+            progress_at: None,
+            is_overtaken: false,
+            state: RequestState::Awaited,
+        };
+        self.in_flight.insert(id, request);
+        id
+    }
+
+    /// Updates and returns a request's state. Call it periodically once the request is one timeout old.
+    pub fn check(&mut self, id: RequestId, now: Instant) -> RequestState {
+        let timeout = self.timeout * self.timeouts_allowed(id, now);
+        let Some(request) = self.in_flight.get_mut(&id) else { return RequestState::Lost };
+        let waited = request.time_without_progress(now);
+        if waited >= self.timeout * LOST_TIMEOUTS {
+            request.state = RequestState::Lost;
+        } else if waited >= timeout && request.state == RequestState::Awaited {
+            request.state = RequestState::TimedOut;
+        }
+        request.state
+    }
+
+    /// How many timeouts a request may go without progress. Other nodes' requests may be ahead of it, and this node
+    /// does not see their responses.
+    fn timeouts_allowed(&self, id: RequestId, now: Instant) -> u32 {
+        let Some(request) = self.in_flight.get(&id).filter(|request| !request.is_overtaken) else { return 1 };
+        let has_responded_lately = self.last_response_at().is_some_and(|at| now - at < self.timeout * QUEUED_TIMEOUTS);
+        let is_throttled = self.is_reduced() && has_responded_lately;
+        let is_advancing = request.progress_at.is_some() && self.in_flight.len() >= QUEUE_REQUESTS_MIN;
+        if is_throttled || is_advancing {
+            return QUEUED_TIMEOUTS;
+        }
+        // The newest request is exempt, so that its client's next attempt probes a backend that is down.
+        let is_newest = self.in_flight.keys().next_back() == Some(&id);
+        let is_burst = self.in_flight.len() as f64 >= self.max * BURST;
+        if is_burst && !is_newest { BURST_TIMEOUTS } else { 1 }
+    }
+
+    pub fn end_without_response(&mut self, id: RequestId, now: Instant) {
+        let were_all_slots_held = self.in_flight.len() >= self.limit as usize;
+        let Some(request) = self.in_flight.remove(&id) else { return };
+        self.last_request_ended_at = Some(now);
+        let is_silent = self.last_response_at().is_none_or(|at| now - at >= self.timeout * LOST_TIMEOUTS);
+        if request.state == RequestState::Lost && is_silent && were_all_slots_held {
+            self.sends_only_probes = true;
+        }
+    }
+
+    pub fn end_with_response(&mut self, id: RequestId, now: Instant) {
+        let concurrency = self.in_flight.len();
+        let Some(answered) = self.in_flight.remove(&id) else { return };
+        self.last_request_ended_at = Some(now);
+        self.sends_only_probes = false;
+        self.record_response_time(now);
+
+        let latency = now - answered.sent_at;
+        let is_timely = latency < self.timeout;
+        let reordering = self.timeout.mul_f64(REORDERING);
+        for other in self.in_flight.values_mut() {
+            if other.sent_at + reordering >= answered.sent_at {
+                other.first_progress_at.get_or_insert(now);
+                other.progress_at = Some(now);
+            } else if is_timely {
+                other.is_overtaken = true;
+                if other.time_without_progress(now) >= self.timeout {
+                    other.state = RequestState::Lost;
+                }
+            }
+        }
+
+        if is_timely {
+            let is_limiting = self.is_reduced() && concurrency >= self.limit as usize;
+            if is_limiting && self.saturated_at.is_some_and(|at| now - at < self.timeout * LOST_TIMEOUTS) {
+                self.saturated_at = Some(now);
+            }
+            self.limit = (self.limit + self.growth(latency, concurrency)).min(self.max);
+        } else if !answered.is_overtaken && (self.is_reduced() || concurrency >= QUEUE_REQUESTS_MIN) {
+            self.limit = (self.responses.len() as f64 / 2.0).clamp(1.0, self.max);
+            // A backend that hung and has returned responds late too, but to all requests at once.
+            if answered.first_progress_at.is_some_and(|at| now - at > reordering) {
+                self.saturated_at = Some(now);
+            }
+        }
+    }
+
+    fn is_reduced(&self) -> bool {
+        self.limit < self.max
+    }
+
+    /// Keeps the responses of the last timeout, but no more than can affect the limit.
+    fn record_response_time(&mut self, now: Instant) {
+        self.responses.push_back(now);
+        while self.responses.len() as f64 > 2.0 * self.max
+            || self.responses.front().is_some_and(|at| now - *at > self.timeout)
+        {
+            self.responses.pop_front();
+        }
+    }
+
+    /// The slots that one timely response adds. One slot for each doubles the limit in a round trip.
+    fn growth(&self, latency: Duration, concurrency: usize) -> f64 {
+        let is_mostly_unused = (2 * concurrency) < self.limit as usize;
+        if is_mostly_unused {
+            return 1.0;
+        }
+        let gradient = TARGET_LATENCY * self.timeout.div_duration_f64(latency);
+        (gradient - 1.0).clamp(LINEAR_GROWTH / self.limit, 1.0)
+    }
+}

@@ -1,0 +1,291 @@
+//! Simulates three nodes, their clients and one backend. Times are in milliseconds.
+
+use super::*;
+
+const TIMEOUT: u64 = 3000;
+const MAX: usize = 64;
+const NODES: usize = 3;
+const STEP: u64 = 10;
+const RECONNECT_DELAY: u64 = 1000;
+/// As many threads as there can be requests, so that none is queued.
+const UNLIMITED: usize = usize::MAX;
+const SEEDS: u64 = 10;
+
+struct Node {
+    limit: ConcurrencyLimit,
+    /// When each client that has no request in flight arrives.
+    clients: Vec<u64>,
+    /// The requests in flight, and whether their clients still wait.
+    requests: BTreeMap<RequestId, bool>,
+}
+
+#[derive(Clone, Copy)]
+struct Job {
+    node: usize,
+    id: RequestId,
+    sent_at: u64,
+}
+
+/// The backend works in order of arrival, and never skips a request.
+struct Simulation {
+    start: Instant,
+    now: u64,
+    random: u64,
+    nodes: Vec<Node>,
+    threads: usize,
+    service_time: std::ops::Range<u64>,
+    /// The percentage of requests that get no response, and cost nothing.
+    dropped_percent: u64,
+    is_paused: bool,
+    queue: VecDeque<Job>,
+    /// Each with the time at which it is done.
+    running: Vec<(u64, Job)>,
+    sent: usize,
+    /// Responses that no client was waiting for.
+    wasted: usize,
+    last_latency: u64,
+    lowest_limit: f64,
+}
+
+impl Simulation {
+    fn new(seed: u64, threads: usize, service_time: std::ops::Range<u64>) -> Self {
+        let node = |_| Node {
+            limit: ConcurrencyLimit::new(MAX, Duration::from_millis(TIMEOUT)),
+            clients: Vec::new(),
+            requests: BTreeMap::new(),
+        };
+        Self {
+            start: Instant::now(),
+            now: 0,
+            random: seed,
+            nodes: (0..NODES).map(node).collect(),
+            threads,
+            service_time,
+            dropped_percent: 0,
+            is_paused: false,
+            queue: VecDeque::new(),
+            running: Vec::new(),
+            sent: 0,
+            wasted: 0,
+            last_latency: 0,
+            lowest_limit: MAX as f64,
+        }
+    }
+
+    fn random_below(&mut self, bound: u64) -> u64 {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.random >> 33) % bound
+    }
+
+    fn instant(&self) -> Instant {
+        self.start + Duration::from_millis(self.now)
+    }
+
+    /// Adds clients that arrive within 300 ms.
+    fn add_wave(&mut self, clients: usize) {
+        for n in 0..clients {
+            let arrival = self.now + self.random_below(300);
+            self.nodes[n % NODES].clients.push(arrival);
+        }
+    }
+
+    fn run_for(&mut self, time: u64) {
+        for _ in 0..time / STEP {
+            self.step();
+        }
+    }
+
+    /// Runs until all clients are in, and returns how long that took.
+    fn finish(&mut self) -> u64 {
+        let began = self.now;
+        while self.nodes.iter().any(|node| !node.clients.is_empty() || node.requests.values().any(|waits| *waits)) {
+            self.step();
+            assert!(self.now - began < 2_000_000, "the wave never ends");
+        }
+        self.now - began
+    }
+
+    fn is_saturated(&self) -> bool {
+        self.nodes.iter().any(|node| node.limit.saturated_at().is_some())
+    }
+
+    fn step(&mut self) {
+        self.now += STEP;
+        if !self.is_paused {
+            self.deliver_responses();
+        }
+        for node in 0..NODES {
+            if self.now.is_multiple_of(TIMEOUT / 10) {
+                self.check_requests(node);
+            }
+            self.send_requests(node);
+            self.lowest_limit = self.lowest_limit.min(self.nodes[node].limit.limit);
+        }
+        while self.running.len() < self.threads
+            && let Some(job) = self.queue.pop_front()
+        {
+            let extra = self.random_below(self.service_time.end - self.service_time.start + 1);
+            self.running.push((self.now + self.service_time.start + extra, job));
+        }
+    }
+
+    fn deliver_responses(&mut self) {
+        let now = self.instant();
+        for (_, job) in self.running.extract_if(.., |(done_at, _)| *done_at <= self.now) {
+            let node = &mut self.nodes[job.node];
+            if node.requests.remove(&job.id) != Some(true) {
+                self.wasted += 1;
+            }
+            node.limit.end_with_response(job.id, now);
+            self.last_latency = self.now - job.sent_at;
+        }
+    }
+
+    fn check_requests(&mut self, node: usize) {
+        let now = self.instant();
+        let Node { limit, clients, requests } = &mut self.nodes[node];
+        requests.retain(|id, client_waits| {
+            let state = limit.check(*id, now);
+            if state != RequestState::Awaited && std::mem::take(client_waits) {
+                clients.push(self.now + RECONNECT_DELAY);
+            }
+            if state == RequestState::Lost {
+                limit.end_without_response(*id, now);
+            }
+            state != RequestState::Lost
+        });
+    }
+
+    fn send_requests(&mut self, index: usize) {
+        let now = self.instant();
+        loop {
+            let node = &mut self.nodes[index];
+            if node.requests.len() >= node.limit.slots(now) {
+                return;
+            }
+            let Some(client) = node.clients.iter().position(|arrival| *arrival <= self.now) else { return };
+            node.clients.swap_remove(client);
+            let id = node.limit.begin(now);
+            node.requests.insert(id, true);
+            self.sent += 1;
+            if self.random_below(100) >= self.dropped_percent {
+                self.queue.push_back(Job { node: index, id, sent_at: self.now });
+            }
+        }
+    }
+}
+
+#[test]
+fn wave_takes_little_longer_than_a_saturated_backend_needs() {
+    for (clients, threads, service_time) in [(300, 3, 100), (2000, 3, 100), (300, 3, 1000), (300, 1, 330)] {
+        let mut total_wasted = 0;
+        for seed in 0..SEEDS {
+            let mut simulation = Simulation::new(seed, threads, service_time..service_time);
+            simulation.add_wave(clients);
+            let took = simulation.finish();
+            let needed = (clients / threads) as u64 * service_time;
+            let Simulation { wasted, last_latency, .. } = simulation;
+            let case = format!("{clients} clients, {threads} × {service_time} ms, seed {seed}");
+            assert!(took < needed * 3 / 2, "{case}: took {took} ms");
+            assert!(last_latency < 2 * TIMEOUT, "{case}: the backend's queue is still {last_latency} ms long");
+            assert!(simulation.is_saturated(), "{case}");
+            total_wasted += wasted;
+        }
+        assert!(total_wasted <= clients * SEEDS as usize / 20, "{total_wasted} requests were wasted");
+    }
+}
+
+#[test]
+fn backend_that_responds_in_time_is_never_throttled() {
+    for service_time in [80..80, 300..300, 1500..2000, 10..2900] {
+        let mut simulation = Simulation::new(0, UNLIMITED, service_time);
+        simulation.add_wave(2000);
+        simulation.finish();
+        assert_eq!((simulation.lowest_limit, simulation.sent), (MAX as f64, 2000));
+        assert!(!simulation.is_saturated());
+    }
+}
+
+#[test]
+fn burst_after_idleness_gets_all_slots() {
+    let mut simulation = Simulation::new(0, 3, 100..100);
+    simulation.add_wave(300);
+    simulation.finish();
+    assert!(simulation.lowest_limit < MAX as f64 / 2.0);
+
+    simulation.threads = UNLIMITED;
+    simulation.service_time = 2000..2000;
+    simulation.run_for(TIMEOUT * u64::from(IDLE_TIMEOUTS));
+    simulation.add_wave(NODES * MAX);
+    assert!(simulation.finish() < 2500, "all requests are sent in the first round");
+}
+
+#[test]
+fn limit_returns_to_its_maximum_when_capacity_is_added() {
+    let mut simulation = Simulation::new(0, 3, 100..100);
+    simulation.add_wave(3000);
+    simulation.run_for(20_000);
+    simulation.threads = UNLIMITED;
+    simulation.run_for(1000);
+    assert!(simulation.nodes.iter().all(|node| !node.limit.is_reduced()));
+}
+
+#[test]
+fn hung_backend_gets_only_probes_and_does_not_count_as_saturated() {
+    let mut simulation = Simulation::new(0, UNLIMITED, 100..100);
+    simulation.is_paused = true;
+    simulation.add_wave(600);
+    simulation.run_for(5 * TIMEOUT);
+    assert!(simulation.sent <= NODES * (MAX + 5), "{} requests were sent", simulation.sent);
+    assert!(simulation.nodes.iter().all(|node| node.limit.is_stalled(simulation.instant())));
+
+    simulation.is_paused = false;
+    assert!(simulation.finish() < TIMEOUT);
+    assert!(!simulation.is_saturated());
+}
+
+#[test]
+fn slow_backend_catches_up_after_a_long_hang() {
+    for seed in 0..SEEDS {
+        let mut simulation = Simulation::new(seed, 3, 1000..1000);
+        simulation.is_paused = true;
+        simulation.add_wave(300);
+        simulation.run_for(120_000);
+        simulation.is_paused = false;
+        simulation.finish();
+        assert!(simulation.sent < 3 * 300, "{} requests were sent", simulation.sent);
+    }
+}
+
+#[test]
+fn backend_that_was_unreachable_is_used_again_after_one_probe() {
+    for outage in (1..100).step_by(7) {
+        let mut simulation = Simulation::new(outage, UNLIMITED, 100..100);
+        simulation.dropped_percent = 100;
+        simulation.add_wave(600);
+        simulation.run_for(outage * 1000);
+        simulation.dropped_percent = 0;
+        let took = simulation.finish();
+        assert!(took < 2 * TIMEOUT, "{took} ms after an outage of {outage} s");
+    }
+}
+
+#[test]
+fn requests_that_hang_among_others_do_not_lower_the_limit() {
+    for seed in 0..SEEDS {
+        let mut simulation = Simulation::new(seed, UNLIMITED, 100..100);
+        simulation.dropped_percent = 5;
+        simulation.add_wave(2000);
+        simulation.finish();
+        assert_eq!(simulation.lowest_limit, MAX as f64);
+    }
+}
+
+#[test]
+fn few_late_responses_do_not_lower_the_limit() {
+    let mut simulation = Simulation::new(0, UNLIMITED, 10_000..10_000);
+    simulation.add_wave(NODES);
+    simulation.run_for(60_000);
+    assert!(simulation.wasted > 0);
+    assert_eq!(simulation.lowest_limit, MAX as f64);
+}
