@@ -13,7 +13,8 @@ const LOGIN_SLOTS = 64;
 const EVENT_SLOTS = 256;
 const range = (length) => [...Array(length).keys()];
 const admit = ({ auth }) => ({ status: 200, body: { user: auth.name } });
-const logIn = (node, name) => new Client(node.url, { auth: { name } });
+const logIn = (node, name, transport = "websocket") =>
+  new Client(node.url, { auth: { name }, transports: [transport] });
 const allReady = (clients) => eventually("all are in", () => clients.every(({ readies }) => readies.length > 0));
 const warningsOf = async (cluster) =>
   (await cluster.admin(cluster.nodes[0], "/v1/cluster")).nodes.flatMap(({ warnings }) => warnings).join("\n");
@@ -60,7 +61,7 @@ for (const [kind, event] of [
 ]) {
   test(
     `three nodes finish a wave of events without overrunning backend.${kind}`,
-    withBackend({ settings: { "hook.timeout": "1s", "webhook.url": undefined } }, async ({ cluster, backend }) => {
+    withBackend({ settings: { "hook.timeout": "1s" } }, async ({ cluster, backend }) => {
       const clients = await Promise.all(
         range(150).map((n) => Client.ready(cluster.nodes[n % 3].url, { user: `user${n}` })),
       );
@@ -100,8 +101,10 @@ test(
     const [node] = cluster.nodes;
     const ada = await Client.ready(node.url, { auth: { name: "ada" } });
     const reconnect = () => (ada.dropTransport(), ada.waitReady(ada.readies.length + 1));
-    const countTransports = async () =>
-      Number((await http(node.admin, "/metrics")).text.match(/^moim_connections\{transport="websocket"\} (\d+)/m)[1]);
+    async function countTransports() {
+      const gauges = (await http(node.admin, "/metrics")).text.matchAll(/^moim_connections\{.*\} (\d+)/gm);
+      return [...gauges].reduce((sum, [, count]) => sum + Number(count), 0);
+    }
 
     /// Takes all slots at once, and queues ten more clients. `slots.open()` lets the hook respond.
     async function fillSlots(prefix) {
@@ -110,7 +113,7 @@ test(
       hook.answer = (request) => slots.then(() => admit(request));
       const sent = range(LOGIN_SLOTS).map((n) => logIn(node, `${prefix}-sent${n}`));
       await eventually("all slots are taken", () => hook.questions.length === before + LOGIN_SLOTS);
-      const queued = range(10).map((n) => logIn(node, `${prefix}-queued${n}`));
+      const queued = range(10).map((n) => logIn(node, `${prefix}-queued${n}`, n % 2 ? "polling" : "websocket"));
       await eventually("the others have sent a CONNECT", () => queued.every(({ connects }) => connects.length > 0));
       assert.equal((await reconnect()).recovered, true);
       return { slots, sent, queued };
