@@ -1,18 +1,19 @@
 //! Decides how many requests a node may have at one backend, and how long each is awaited.
 //!
 //! **The limit** starts at its maximum, because a queue and a long distance look alike until responses arrive, and it
-//! stays there while they are *timely* (within the timeout). A *late* response that no timely one has overtaken shows a
-//! queue at the backend. The limit then falls to what the backend completes for this node in half a timeout (Little's
-//! law), and grows again with timely responses. Each node sees the queue that all of them cause, so they need no
-//! coordination. A request that gets no response leaves the limit alone: it may hang on one client's data.
+//! stays there while they are *timely* (within the timeout). Late responses show a queue at the backend. The limit then
+//! falls to what the backend completes for this node in half a timeout (Little's law), and grows again with timely
+//! responses. Each node sees the queue that all of them cause, so they need no coordination. A request that gets no
+//! response leaves the limit alone, because it may hang on one client's data.
 //!
 //! **The timeout** of a request restarts on *progress*, which is a response to a request that was ahead of it. The
 //! requests that overran the backend before the limit fell are therefore finished, instead of being sent again.
 //!
 //! **A request that has timed out** is still work for the backend, and keeps its slot until it is answered or *lost*.
-//! It is lost after a long time without progress, or once a timely response shows that it is in no queue. If no
-//! request makes progress, one more is allowed as a probe, so that a backend that has returned is noticed. If all slots
-//! were held by requests that got lost, they may be in a very long queue, so only probes are sent until one is answered.
+//! It is lost after a long time without progress, or once it is *overtaken*: a later request gets a timely response. If
+//! no request makes progress, one more is allowed as a probe, so that a backend that has returned is noticed. If all
+//! slots were held by requests that got lost in silence, they may be in a very long queue, so only probes are sent
+//! until one is answered.
 //!
 //! The limit on handshakes (`client::admission`) cannot be used here. It steers towards a fixed delay, which a distant
 //! backend never meets.
@@ -146,7 +147,7 @@ impl ConcurrencyLimit {
         let timeout = self.timeout * self.timeouts_allowed(id, now);
         let Some(request) = self.in_flight.get_mut(&id) else { return RequestState::Lost };
         let waited = request.time_without_progress(now);
-        if waited >= self.timeout * LOST_TIMEOUTS {
+        if waited >= self.timeout * LOST_TIMEOUTS || (waited >= timeout && request.is_overtaken) {
             request.state = RequestState::Lost;
         } else if waited >= timeout && request.state == RequestState::Awaited {
             request.state = RequestState::TimedOut;
@@ -157,7 +158,10 @@ impl ConcurrencyLimit {
     /// How many timeouts a request may go without progress. Other nodes' requests may be ahead of it, and this node
     /// does not see their responses.
     fn timeouts_allowed(&self, id: RequestId, now: Instant) -> u32 {
-        let Some(request) = self.in_flight.get(&id).filter(|request| !request.is_overtaken) else { return 1 };
+        let Some(request) = self.in_flight.get(&id) else { return 1 };
+        if self.hangs_alone(request) {
+            return 1;
+        }
         let has_responded_lately = self.last_response_at().is_some_and(|at| now - at < self.timeout * QUEUED_TIMEOUTS);
         let is_throttled = self.is_reduced() && has_responded_lately;
         let is_advancing = request.progress_at.is_some() && self.in_flight.len() >= QUEUE_REQUESTS_MIN;
@@ -168,6 +172,13 @@ impl ConcurrencyLimit {
         let is_newest = self.in_flight.keys().next_back() == Some(&id);
         let is_burst = self.in_flight.len() as f64 >= self.max * BURST;
         if is_burst && !is_newest { BURST_TIMEOUTS } else { 1 }
+    }
+
+    /// True if the request is overtaken, and seems to be in no queue. If many are overtaken but make progress, the
+    /// backend answers some kinds at once, such as refusals, while the others queue for its database.
+    fn hangs_alone(&self, request: &Request) -> bool {
+        let overtaken = || self.in_flight.values().filter(|other| other.is_overtaken).count() as f64;
+        request.is_overtaken && (request.progress_at.is_none() || overtaken() < self.limit * BURST)
     }
 
     pub fn end_without_response(&mut self, id: RequestId, now: Instant) {
@@ -196,9 +207,6 @@ impl ConcurrencyLimit {
                 other.progress_at = Some(now);
             } else if is_timely {
                 other.is_overtaken = true;
-                if other.time_without_progress(now) >= self.timeout {
-                    other.state = RequestState::Lost;
-                }
             }
         }
 
@@ -208,7 +216,7 @@ impl ConcurrencyLimit {
                 self.saturated_at = Some(now);
             }
             self.limit = (self.limit + self.growth(latency, concurrency)).min(self.max);
-        } else if !answered.is_overtaken && (self.is_reduced() || concurrency >= QUEUE_REQUESTS_MIN) {
+        } else if !self.hangs_alone(&answered) && (self.is_reduced() || concurrency >= QUEUE_REQUESTS_MIN) {
             self.limit = (self.responses.len() as f64 / 2.0).clamp(1.0, self.max);
             // A backend that hung and has returned responds late too, but to all requests at once.
             if answered.first_progress_at.is_some_and(|at| now - at > reordering) {

@@ -36,10 +36,13 @@ struct Simulation {
     service_time: std::ops::Range<u64>,
     /// The percentage of requests that get no response, and cost nothing.
     dropped_percent: u64,
+    /// The percentage of requests that are answered at once, without a thread.
+    instant_percent: u64,
     is_paused: bool,
     queue: VecDeque<Job>,
     /// Each with the time at which it is done.
     running: Vec<(u64, Job)>,
+    instant_responses: Vec<(u64, Job)>,
     sent: usize,
     /// Responses that no client was waiting for.
     wasted: usize,
@@ -62,9 +65,11 @@ impl Simulation {
             threads,
             service_time,
             dropped_percent: 0,
+            instant_percent: 0,
             is_paused: false,
             queue: VecDeque::new(),
             running: Vec::new(),
+            instant_responses: Vec::new(),
             sent: 0,
             wasted: 0,
             last_latency: 0,
@@ -131,7 +136,8 @@ impl Simulation {
 
     fn deliver_responses(&mut self) {
         let now = self.instant();
-        for (_, job) in self.running.extract_if(.., |(done_at, _)| *done_at <= self.now) {
+        let done = self.running.extract_if(.., |(done_at, _)| *done_at <= self.now);
+        for (_, job) in done.chain(self.instant_responses.drain(..)) {
             let node = &mut self.nodes[job.node];
             if node.requests.remove(&job.id) != Some(true) {
                 self.wasted += 1;
@@ -168,8 +174,12 @@ impl Simulation {
             let id = node.limit.begin(now);
             node.requests.insert(id, true);
             self.sent += 1;
-            if self.random_below(100) >= self.dropped_percent {
-                self.queue.push_back(Job { node: index, id, sent_at: self.now });
+            let job = Job { node: index, id, sent_at: self.now };
+            let percentile = self.random_below(100);
+            if percentile < self.instant_percent {
+                self.instant_responses.push((self.now, job));
+            } else if percentile >= self.dropped_percent {
+                self.queue.push_back(job);
             }
         }
     }
@@ -192,6 +202,19 @@ fn wave_takes_little_longer_than_a_saturated_backend_needs() {
             total_wasted += wasted;
         }
         assert!(total_wasted <= clients * SEEDS as usize / 20, "{total_wasted} requests were wasted");
+    }
+}
+
+#[test]
+fn quick_responses_to_some_requests_do_not_hide_the_queue_of_the_others() {
+    for service_time in [100, 1000] {
+        for seed in 0..SEEDS {
+            let mut simulation = Simulation::new(seed, 3, service_time..service_time);
+            simulation.instant_percent = 20;
+            simulation.add_wave(600);
+            simulation.finish();
+            assert!(simulation.wasted < 60, "{service_time} ms, seed {seed}: {} wasted", simulation.wasted);
+        }
     }
 }
 
