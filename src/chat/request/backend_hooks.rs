@@ -114,7 +114,7 @@ pub(super) struct HookState {
     consecutive_timeouts: u8,
     last_request_ended_at: Option<Instant>,
     current_event_fails_fast: bool,
-    /// True if the last request got no slot. Its refusal says nothing about this node's settings, or the backend's health.
+    /// True if the last request got no slot. That is no evidence against this node or the backend.
     was_busy: bool,
 }
 
