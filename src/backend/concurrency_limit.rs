@@ -31,7 +31,7 @@ use std::{
 /// Fewer requests than this may all be slow because of their own data, so they are no evidence of a queue.
 const QUEUE_REQUESTS_MIN: usize = 8;
 /// The limit grows quickly while the latency is below this fraction of the timeout, and slowly above it.
-const TARGET_LATENCY: f64 = 0.5;
+const TARGET_LATENCY: f64 = 0.8;
 /// Slow growth, in slots per round trip. It evens out the limits of the nodes.
 const LINEAR_GROWTH: f64 = 0.25;
 /// Requests that are sent within this fraction of the timeout may reach the backend in any order.
@@ -210,14 +210,16 @@ impl ConcurrencyLimit {
             }
         }
 
+        let completed_in_half_a_timeout = self.responses.len() as f64 / 2.0;
         if is_timely {
             let is_limiting = self.is_reduced() && concurrency >= self.limit as usize;
             if is_limiting && self.saturated_at.is_some_and(|at| now - at < self.timeout * LOST_TIMEOUTS) {
                 self.saturated_at = Some(now);
             }
-            self.limit = (self.limit + self.growth(latency, concurrency)).min(self.max);
+            self.limit =
+                (self.limit + self.growth(latency, concurrency)).max(completed_in_half_a_timeout).min(self.max);
         } else if !self.hangs_alone(&answered) && (self.is_reduced() || concurrency >= QUEUE_REQUESTS_MIN) {
-            self.limit = (self.responses.len() as f64 / 2.0).clamp(1.0, self.max);
+            self.limit = completed_in_half_a_timeout.clamp(1.0, self.max);
             // A backend that hung and has returned responds late too, but to all requests at once.
             if answered.first_progress_at.is_some_and(|at| now - at > reordering) {
                 self.saturated_at = Some(now);

@@ -230,6 +230,20 @@ fn backend_that_responds_in_time_is_never_throttled() {
 }
 
 #[test]
+fn slow_backend_gets_its_slots_back_after_a_pause() {
+    for pause in (900..5000).step_by(100) {
+        let mut simulation = Simulation::new(pause, UNLIMITED, 2000..2000);
+        simulation.add_wave(10 * NODES * MAX);
+        simulation.run_for(2000);
+        simulation.is_paused = true;
+        simulation.run_for(pause);
+        simulation.is_paused = false;
+        let took = simulation.finish();
+        assert!(took < 12 * 2000, "the other nine rounds took {took} ms after a pause of {pause} ms");
+    }
+}
+
+#[test]
 fn burst_after_idleness_gets_all_slots() {
     let mut simulation = Simulation::new(0, 3, 100..100);
     simulation.add_wave(300);
