@@ -9,7 +9,9 @@ use moim_raft::internal;
 use prometheus::{GaugeVec, Opts};
 
 use super::Node;
-use crate::{observe::metrics::MetricFactory, workers::WorkerEventAge};
+use crate::{
+    auth::AuthMode, backend::event_hooks::EventHooks, observe::metrics::MetricFactory, workers::WorkerEventAge,
+};
 
 /// From this age on, `moim status` warns.
 const WARNING_AGE: Duration = Duration::from_secs(2);
@@ -26,7 +28,17 @@ pub struct QueueAge {
 /// Lists every queue. The metric, the node's vitals and the warnings all follow from this list.
 pub fn queue_ages(node: &Node) -> Vec<QueueAge> {
     let player = internal::feed_age(&node.store, node.observers.played_items.load(Relaxed));
-    let queues = [("player", player, "messages and acks are delivered late. Check this node's CPU, or add nodes")];
+    let hook = match &node.chat.auth.mode {
+        AuthMode::Hook(hook) => hook.endpoint.queue_age(),
+        AuthMode::Open | AuthMode::Tokens(_) => Duration::ZERO,
+    };
+    let backend = node.chat.hooks.as_ref().map_or(Duration::ZERO, EventHooks::queue_age);
+    let queues = [
+        ("player", player, "messages and acks are delivered late. Check this node's CPU, or add nodes"),
+        ("reads", node.chat.reads.queue_age(), "room lists or histories are late. Check this node's CPU, or add nodes"),
+        ("hook", hook, "logins wait for hook.url. Check your backend, or add capacity to it"),
+        ("backend", backend, "events wait for backend.url. Check your backend, or add capacity to it"),
+    ];
     queues.into_iter().map(|(queue, age, advice)| QueueAge { queue, age, advice }).collect()
 }
 

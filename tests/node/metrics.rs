@@ -10,7 +10,7 @@ use crate::{
 };
 
 const CLIENT_RECONNECT_DELAY: Duration = Duration::from_millis(300);
-const EXPECTED_METRIC_TYPES: [(&str, &str); 32] = [
+const EXPECTED_METRIC_TYPES: [(&str, &str); 33] = [
     ("moim_messages_accepted_total", "counter"),
     ("moim_messages_delivered_total", "counter"),
     ("moim_connections_opened_total", "counter"),
@@ -18,6 +18,7 @@ const EXPECTED_METRIC_TYPES: [(&str, &str); 32] = [
     ("moim_connections", "gauge"),
     ("moim_client_queue_bytes", "gauge"),
     ("moim_log_queue_commands", "gauge"),
+    ("moim_queue_age_seconds", "gauge"),
     ("moim_raft_elections_total", "counter"),
     ("moim_raft_snapshots_total", "counter"),
     ("moim_raft_snapshot_index", "gauge"),
