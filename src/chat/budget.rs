@@ -13,7 +13,7 @@
 //!   node, or by the commands in flight across several.
 //! - Writers take turns. The users with commands in flight get equal shares of the node's [`WRITE_WINDOW_BYTES`], so the
 //!   queues on the way to the player stay short. A user with none in flight never waits for the others.
-//! - A user runs one query and one replay at a time per node, and the next starts only when the last is paid for.
+//! - A user runs one query, one attach and one replay at a time per node, and the next starts only when the last is paid for.
 //! - Budgets are not replicated. They outlive connections, but are reset when the node restarts.
 
 mod table;
@@ -53,7 +53,7 @@ const RESERVED_BYTES_MAX: u64 = 1 << 20;
 /// What all users of a node may reserve together: about 2,000 short messages, which keep the Raft pipeline full.
 const WRITE_WINDOW_BYTES: u64 = 3 << 20;
 /// A command also reserves this fraction of its size for each local recipient, for the player's work.
-const RECIPIENT_SIZE_DIVISOR: u64 = 4;
+const RECIPIENT_SIZE_DIVISOR: u64 = 16;
 /// Commands that replace something may exceed the storage budget by 1/8, so that a full room still accepts messages.
 const OVERDRAFT_DIVISOR: u64 = 8;
 /// Bytes that each command may read without charge. `limits.events` bounds ordinary commands.

@@ -6,15 +6,14 @@
 //!
 //! Each kind of read has its own slots, so that a wave of room lists delays neither a history page nor a recovery.
 
-use std::{net::IpAddr, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    task::yield_now,
-    time::timeout,
+use tokio::{task::yield_now, time::timeout};
+
+use crate::{
+    client::admission::{AdaptivePermit, AdaptiveQuota},
+    limits::address_quota::{AddressQuota, QuotaPermit},
 };
-
-use crate::limits::address_quota::{AddressQuota, QuotaPermit};
 
 /// Work for up to this many rooms is as cheap as other requests.
 pub const FEW_ROOMS_MAX: usize = 32;
@@ -25,9 +24,6 @@ const ATTACH_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reads share the state's lock, so more slots would not be faster. These hide a query's wait for the player.
 const SHORT_QUERY_SLOTS: usize = 8;
 const LONG_QUERY_SLOTS: usize = 2;
-/// Attaches in progress may cover this many rooms in total. Each includes a commit, so a fixed number of them would be
-/// too few for a distant leader, or too many for users with hundreds of rooms.
-const ATTACHING_ROOMS_MAX: usize = 4096;
 
 #[derive(Clone, Copy)]
 pub enum QuerySize {
@@ -40,7 +36,8 @@ pub enum QuerySize {
 pub struct ReadQueue {
     short_queries: AddressQuota,
     long_queries: AddressQuota,
-    attaching_rooms: Semaphore,
+    /// An attach includes a commit, so no fixed number of slots would suit both a nearby and a distant leader.
+    pub attaches: Arc<AdaptiveQuota>,
 }
 
 #[derive(Debug)]
@@ -51,8 +48,7 @@ impl Default for ReadQueue {
         Self {
             short_queries: AddressQuota::new(SHORT_QUERY_SLOTS),
             long_queries: AddressQuota::new(LONG_QUERY_SLOTS),
-            #[expect(clippy::disallowed_methods, reason = "only authenticated users wait here, each with one attach")]
-            attaching_rooms: Semaphore::new(ATTACHING_ROOMS_MAX),
+            attaches: AdaptiveQuota::new(),
         }
     }
 }
@@ -70,15 +66,14 @@ impl ReadQueue {
         Ok(slot)
     }
 
-    /// Waits until a user with this many rooms may be attached. Hold the permit until the replay has been read.
-    pub async fn admit_attach(&self, rooms: usize) -> Result<SemaphorePermit<'_>, QueueTimeout> {
-        let permit = self.attaching_rooms.acquire_many(rooms.min(ATTACHING_ROOMS_MAX) as u32);
-        timeout(ATTACH_QUEUE_TIMEOUT, permit).await.ok().and_then(Result::ok).ok_or(QueueTimeout)
+    /// Waits until a user with many rooms may be attached. Hold the slot until the replay has been read.
+    pub async fn admit_attach(&self, client: IpAddr) -> Result<AdaptivePermit, QueueTimeout> {
+        timeout(ATTACH_QUEUE_TIMEOUT, self.attaches.acquire(client)).await.map_err(|_| QueueTimeout)
     }
 
-    /// How long the oldest waiting query has been waiting.
+    /// How long the oldest query or attach has been waiting.
     pub fn queue_age(&self) -> Duration {
-        self.short_queries.queue_age().max(self.long_queries.queue_age())
+        self.short_queries.queue_age().max(self.long_queries.queue_age()).max(self.attaches.queue_age())
     }
 }
 
@@ -101,18 +96,11 @@ mod tests {
         assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
 
         assert!(queue.admit_query(QuerySize::Short, CLIENT).await.is_ok());
-        assert!(queue.admit_attach(1000).await.is_ok());
+        assert!(queue.admit_attach(CLIENT).await.is_ok());
         assert!(queue.queue_age() > Duration::ZERO);
 
         running.pop();
         let (first, second) = tokio::join!(first, second);
         assert!(first.is_ok() && second.is_err());
-    }
-
-    #[tokio::test]
-    async fn fewer_users_attach_at_once_if_they_have_more_rooms() {
-        let queue = ReadQueue::default();
-        let concurrent = |rooms| std::iter::from_fn(|| queue.admit_attach(rooms).now_or_never()).collect::<Vec<_>>();
-        assert_eq!([60, 600, 100_000].map(|rooms| concurrent(rooms).len()), [68, 6, 1]);
     }
 }

@@ -14,6 +14,7 @@
 //! - No client or backend can hold a permit for longer than [`PERMIT_TTL`], and addresses share the permits fairly.
 //! - Shedding is not counted as an [outcome](crate::limits::outcomes), so it cannot affect readiness or a deploy.
 
+mod adaptive_quota;
 mod limit;
 mod queueing_delay;
 #[cfg(test)]
@@ -25,15 +26,12 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::{
     runtime::Handle,
-    sync::{Notify, watch},
+    sync::watch,
     time::{Instant, timeout},
 };
 use tokio_util::task::TaskTracker;
 
-use self::{
-    limit::{Limit, Load},
-    queueing_delay::QueueingDelay,
-};
+pub use self::adaptive_quota::{AdaptivePermit, AdaptiveQuota};
 use crate::limits::{address_quota::AddressQuota, log_throttle::LogThrottle};
 
 /// How long a client may wait for a permit. Waiting is cheaper than retrying, but the Python client gives up after 5 s,
@@ -54,17 +52,10 @@ const SHEDDING_WARNING: &str = "clients are arriving faster than this node can a
 
 /// Hands out one node's handshake permits.
 pub struct AdmissionControl {
-    /// Number of threads that serve clients.
-    threads: usize,
     websocket_permits: AddressQuota,
-    polling_permits: AddressQuota,
+    pub(super) polling_permits: Arc<AdaptiveQuota>,
     /// One task per polling handshake in progress, which holds its permit.
     handshakes: TaskTracker,
-    /// Moving average of how long a polling handshake holds its permit.
-    handshake_time: Arc<Mutex<Duration>>,
-    /// Wakes `adapt_limit` when more than half of the initial permits are in use.
-    crowded: Notify,
-    pub(super) delay: QueueingDelay,
     shed_count: IntCounter,
     last_shed: Mutex<Option<Instant>>,
     log_throttle: LogThrottle,
@@ -89,15 +80,10 @@ impl HandshakePermit {
 impl AdmissionControl {
     /// Must be called on the runtime that serves the clients.
     pub fn new(shed_count: IntCounter) -> Self {
-        let threads = Handle::current().metrics().num_workers();
         Self {
-            threads,
             websocket_permits: AddressQuota::new(WEBSOCKETS_PER_ROUND_MAX),
-            polling_permits: AddressQuota::new(Limit::initial(threads).permits as usize),
+            polling_permits: AdaptiveQuota::new(),
             handshakes: TaskTracker::new(),
-            handshake_time: Arc::default(),
-            crowded: Notify::new(),
-            delay: QueueingDelay::default(),
             shed_count,
             last_shed: Mutex::default(),
             log_throttle: LogThrottle::new(WARNING_INTERVAL),
@@ -112,48 +98,23 @@ impl AdmissionControl {
         let quota_permit =
             timeout(QUEUE_TIMEOUT, self.polling_permits.acquire(client)).await.map_err(|_| self.shed())?;
         let (connected_tx, connected_rx) = watch::channel(false);
-        let handshake_time = self.handshake_time.clone();
-        let began = Instant::now();
         // This task, rather than the caller, holds the quota's permit, so that the permit can expire.
         self.handshakes.spawn(async move {
             _ = timeout(PERMIT_TTL, wait_for_handshake(connected_rx)).await;
             drop(quota_permit);
-            let mut average = handshake_time.lock();
-            let held_for = began.elapsed().min(PERMIT_TTL);
-            *average = (*average * (AVERAGED_HANDSHAKES - 1) + held_for) / AVERAGED_HANDSHAKES;
         });
-        if self.is_crowded() {
-            self.crowded.notify_one();
-        }
         Ok(HandshakePermit { connected_tx })
     }
 
-    /// Keeps adapting the number of polling permits to the load. Sleeps while that number is at its initial value and
-    /// the node is not crowded.
+    /// Keeps adapting the number of polling permits to the load.
     pub async fn adapt_limit(self: Arc<Self>, store_runtime: Handle) {
-        let initial = Limit::initial(self.threads);
-        let mut limit = initial;
-        loop {
-            if limit == initial && !self.is_crowded() {
-                self.crowded.notified().await;
-            }
-            let delay = self.delay.measure(&store_runtime).await;
-            let handshake_time = *self.handshake_time.lock();
-            let load = Load { delay, handshakes: self.handshakes.len(), handshake_time, threads: self.threads };
-            limit = limit.next(load);
-            self.polling_permits.resize(limit.permits as usize);
-            tracing::debug!(?delay, ?handshake_time, limit = limit.permits as usize, "adapted the limit on handshakes");
-        }
+        self.polling_permits.clone().adapt_limit(store_runtime).await;
     }
 
     /// Returns a warning for the node's status if a client was shed recently.
     pub fn warning(&self) -> Option<String> {
         let last_shed = (*self.last_shed.lock())?;
         (last_shed.elapsed() < WARNING_INTERVAL).then(|| SHEDDING_WARNING.to_owned())
-    }
-
-    fn is_crowded(&self) -> bool {
-        self.handshakes.len() as f64 > Limit::initial(self.threads).permits / 2.0
     }
 
     fn shed(&self) -> Overloaded {

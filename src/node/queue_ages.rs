@@ -35,7 +35,11 @@ pub fn queue_ages(node: &Node) -> Vec<QueueAge> {
     let backend = node.chat.hooks.as_ref().map_or(Duration::ZERO, EventHooks::queue_age);
     let queues = [
         ("player", player, "messages and acks are delivered late. Check this node's CPU, or add nodes"),
-        ("reads", node.chat.reads.queue_age(), "room lists or histories are late. Check this node's CPU, or add nodes"),
+        (
+            "reads",
+            node.chat.reads.queue_age(),
+            "room lists, histories or logins are late. Check this node's CPU, or add nodes",
+        ),
         ("hook", hook, "logins wait for hook.url. Check your backend, or add capacity to it"),
         ("backend", backend, "events wait for backend.url. Check your backend, or add capacity to it"),
     ];

@@ -94,7 +94,7 @@ fn writers_share_the_window_and_a_quiet_user_never_waits() {
         let budget = budgets.of(&User::new(user.to_string()).unwrap());
         std::iter::from_fn(|| budget.reserve(100, recipients, || Growth::Adds).now_or_never()).collect::<Vec<_>>()
     };
-    assert_eq!([0, 1000].map(|recipients| fill_share(0, recipients).len()), [641, 40], "a large room costs more");
+    assert_eq!([0, 1000].map(|recipients| fill_share(0, recipients).len()), [641, 133], "a large room costs more");
 
     let crowd: Vec<_> = (0..3000).map(|user| fill_share(user, 0)).collect();
     assert_eq!([0, 9, 99, 2999].map(|user| crowd[user].len()), [641, 193, 20, 1]);

@@ -16,12 +16,12 @@ use moim_raft::{
     level,
     state::{Session, State},
 };
-use tokio::{sync::SemaphorePermit, time::timeout};
+use tokio::{sync::MutexGuard, time::timeout};
 
 use super::{identity::IdentifiedClient, ready_confirmation};
 use crate::{
-    chat::{Chat, read_queue::FEW_ROOMS_MAX},
-    client::Transport,
+    chat::{Chat, budget::UserBudget, read_queue::FEW_ROOMS_MAX},
+    client::{Transport, admission::AdaptivePermit},
     session::{
         connect::ConnectReply,
         connect_error::{CLIENT_GONE, NO_QUORUM, SEAT_GONE, TransientFailure},
@@ -83,7 +83,8 @@ impl Chat {
         client: &IdentifiedClient,
         transport: &Transport,
     ) -> Result<SessionAwaitingSocket, AttachError> {
-        let _attaching = self.admit_attach(client, transport).await?;
+        let budget = self.budget_of(&client.user);
+        let _permits = self.admit_attach(client, &budget, transport).await?;
         let resumed = match &client.pid {
             Some(pid) => self.resume_session(client, pid, transport).await?,
             None => ResumeOutcome::NotResumed,
@@ -116,23 +117,23 @@ impl Chat {
 
     /// Makes a user with many rooms wait for its read budget and for the node's queue, because presence, the new seat
     /// and the replay each take time for every room.
-    async fn admit_attach(
+    async fn admit_attach<'a>(
         &self,
         client: &IdentifiedClient,
+        budget: &'a UserBudget,
         transport: &Transport,
-    ) -> Result<Option<SemaphorePermit<'_>>, TransientFailure> {
+    ) -> Result<Option<(MutexGuard<'a, ()>, AdaptivePermit)>, TransientFailure> {
         let room_count = self.store.read(|state| state.rooms_of_user(&client.ns, &client.user).len());
         if room_count <= FEW_ROOMS_MAX {
             return Ok(None);
         }
-        let budget = self.budget_of(&client.user);
-        let _user_permit = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_attach()).await.map_err(|_| READS_TOO_MUCH)?;
-        let permit = self.reads.admit_attach(room_count).await.map_err(|_| TOO_MANY_ATTACHES)?;
+        let user_permit = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_attach()).await.map_err(|_| READS_TOO_MUCH)?;
+        let slot = self.reads.admit_attach(transport.client_address().ip()).await.map_err(|_| TOO_MANY_ATTACHES)?;
         if transport.is_closed() {
             return Err(CLIENT_GONE);
         }
         budget.charge_read((room_count - FEW_ROOMS_MAX) as u64 * ATTACH_BYTES_PER_ROOM, Instant::now());
-        Ok(Some(permit))
+        Ok(Some((user_permit, slot)))
     }
 
     async fn open_session(

@@ -59,13 +59,13 @@ impl LoadShedding {
             return Ok(());
         }
         if request.extensions().get::<ProxiedMarker>().is_some() {
-            self.admission.delay.read_report(request.headers());
+            self.admission.polling_permits.delay.read_report(request.headers());
         } else if opens_session(request.uri()) {
             self.transports.track_connect(pin!(self.admit(request))).await.map_err(|Overloaded| OVERLOADED)?;
             // A drain may have begun meanwhile.
             (self.check_health)()?;
         } else {
-            self.admission.delay.write_report(request.headers_mut());
+            self.admission.polling_permits.delay.write_report(request.headers_mut());
         }
         Ok(())
     }

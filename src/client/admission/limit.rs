@@ -1,4 +1,4 @@
-//! Decides how many polling handshakes may be in progress, based on the queueing delay.
+//! Decides how many handshakes may be in progress, based on the queueing delay.
 //!
 //! Neither a concurrency limit nor the delay is enough alone. A limit reacts immediately to any bottleneck, because a
 //! handshake starts only when another has finished. But no fixed number suits all clients: a few nearby ones keep a

@@ -5,7 +5,7 @@ use std::{net::Ipv4Addr, pin::pin};
 use futures_util::{FutureExt, future::join_all};
 use tokio::task::JoinSet;
 
-use super::*;
+use super::{limit::Limit, *};
 
 const USER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 8));
 const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
@@ -50,7 +50,7 @@ async fn idle_handshakes_lose_their_permits_to_another_address() {
     assert!(admission.admit_websocket(USER).await.is_ok(), "WebSockets have separate permits");
     assert!(admission.admit_polling(USER).await.is_ok(), "the user overtakes the strangers");
     assert_eq!(admission.warning(), None, "nobody was shed");
-    let average = *admission.handshake_time.lock();
+    let average = *admission.polling_permits.handshake_time.lock();
     assert!(average >= PERMIT_TTL / AVERAGED_HANDSHAKES, "an expired permit counts towards the average");
 }
 
@@ -77,7 +77,7 @@ async fn handshake_of_a_client_that_keeps_polling_ends_soon_after_its_connect() 
 #[tokio::test]
 async fn clients_of_both_transports_are_shed_without_a_permit() {
     let admission = admission_control();
-    admission.polling_permits.resize(0);
+    admission.polling_permits.permits.resize(0);
     admission.websocket_permits.resize(0);
     let (polling, websocket) = tokio::join!(admission.admit_polling(USER), admission.admit_websocket(USER));
     assert!(polling.is_err() && websocket.is_err());

@@ -87,6 +87,7 @@ impl NodeLauncher {
         tasks.serve_operators_and_peers(&node, admin_port, tls.admin.clone());
         tasks.spawn_housekeeping(&node, known_addresses);
         tasks.spawn(node.admission.clone().adapt_limit(store_runtime.handle.clone()));
+        tasks.spawn(node.chat.reads.attaches.clone().adapt_limit(store_runtime.handle.clone()));
         let limits = client_port_limits(&node, origins, proxies, tls.client.clone());
         tasks.watch_certificates(tls);
 
