@@ -8,7 +8,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use moim_raft::{
     Feeds, Secret, Store,
-    command::{Command, Namespace, Position, Reply, SessionEpoch, Sid, User},
+    command::{Command, Namespace, Position, SessionEpoch, Sid, User},
     state::Session,
 };
 
@@ -59,22 +59,24 @@ async fn build_node(directory: &Path) -> (Node, Feeds) {
     (node, feeds)
 }
 
+async fn open_session(node: &Node) -> Session {
+    node.store.started().wait_for(|started| *started).await.expect("it starts");
+    let sid = Sid::from_random([7; 16]);
+    let ns = Namespace::new("/").expect("a name");
+    let user = User::new("late").expect("a name");
+    let open = Command::Open { sid: sid.clone(), ns, user, guest: false, pid: [7; 32] };
+    node.store.propose_and_wait(open).await.expect("a quorum");
+    node.store.read(|state| state.session(&sid)).expect("the session was opened")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_never_takes_its_seat_is_cut() {
     let directory = tempfile::tempdir().expect("a directory");
     let (node, feeds) = build_node(directory.path()).await;
 
     let scenario = async {
-        node.store.started().wait_for(|started| *started).await.expect("it starts");
-        let sid = Sid::from_random([7; 16]);
-        let ns = Namespace::new("/").expect("a name");
-        let user = User::new("late").expect("a name");
-        let open = Command::Open { sid: sid.clone(), ns, user, guest: false, pid: [7; 32] };
-        let Reply::Seated { generation, .. } = node.store.propose_and_wait(open).await.expect("a quorum").reply else {
-            panic!("the session was not opened")
-        };
-
-        let seat = node.chat.seats.get(&SessionEpoch { sid, generation }).expect("the player made it");
+        let session = open_session(&node).await;
+        let seat = node.chat.seats.get(&session.epoch()).expect("the player made it");
         let transport = node.sessions.transports.open_for_test();
         let wants_offsets = true;
         seat.bind_transport(&transport, wants_offsets);
@@ -121,14 +123,7 @@ async fn seat_of_a_refused_replay_is_released_without_cutting_the_transport() {
     let (node, feeds) = build_node(directory.path()).await;
 
     let scenario = async {
-        node.store.started().wait_for(|started| *started).await.expect("it starts");
-        let sid = Sid::from_random([7; 16]);
-        let ns = Namespace::new("/").expect("a name");
-        let user = User::new("late").expect("a name");
-        let pid = [7; 32];
-        let open = Command::Open { sid: sid.clone(), ns: ns.clone(), user, guest: false, pid };
-        node.store.propose_and_wait(open).await.expect("a quorum");
-
+        let Session { sid, ns, pid, .. } = open_session(&node).await;
         let transport = &node.sessions.transports.open_for_test();
         let request = ResumeRequest { ns: &ns, pid, offset: None, transport, arrived_at: std::time::Instant::now() };
         let outcome = node.sessions.resume_session(request, RefusingOwner { node: &node, transport }).await;

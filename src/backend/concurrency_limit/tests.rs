@@ -38,6 +38,8 @@ struct Simulation {
     dropped_percent: u64,
     /// The percentage of requests that are answered at once, without a thread.
     instant_percent: u64,
+    /// If set, the running requests share this many cores, so all of them slow down together.
+    cores: Option<u64>,
     is_paused: bool,
     queue: VecDeque<Job>,
     /// Each with the time at which it is done.
@@ -66,6 +68,7 @@ impl Simulation {
             service_time,
             dropped_percent: 0,
             instant_percent: 0,
+            cores: None,
             is_paused: false,
             queue: VecDeque::new(),
             running: Vec::new(),
@@ -116,6 +119,7 @@ impl Simulation {
 
     fn step(&mut self) {
         self.now += STEP;
+        self.share_cores();
         if !self.is_paused {
             self.deliver_responses();
         }
@@ -132,6 +136,14 @@ impl Simulation {
             let extra = self.random_below(self.service_time.end - self.service_time.start + 1);
             self.running.push((self.now + self.service_time.start + extra, job));
         }
+    }
+
+    /// Gives this step to some of the running requests, in turn, and delays the others.
+    fn share_cores(&mut self) {
+        let Some(cores) = self.cores else { return };
+        let served = self.running.len().min(cores as usize);
+        self.running[served..].iter_mut().for_each(|(done_at, _)| *done_at += STEP);
+        self.running.rotate_left(served);
     }
 
     fn deliver_responses(&mut self) {
@@ -202,6 +214,17 @@ fn wave_takes_little_longer_than_a_saturated_backend_needs() {
             total_wasted += wasted;
         }
         assert!(total_wasted <= clients * SEEDS as usize / 20, "{total_wasted} requests were wasted");
+    }
+}
+
+#[test]
+fn wave_ends_if_the_backend_runs_all_requests_at_once() {
+    for service_time in [30, 100, 330] {
+        let mut simulation = Simulation::new(0, UNLIMITED, service_time..service_time);
+        simulation.cores = Some(1);
+        simulation.add_wave(1000);
+        let took = simulation.finish();
+        assert!(took < 2 * 1000 * service_time, "{service_time} ms each: took {took} ms");
     }
 }
 
