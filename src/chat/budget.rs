@@ -11,9 +11,9 @@
 //! Invariants:
 //! - A command reserves its expected cost until it is applied, so a user overshoots by about one command on a single
 //!   node, or by the commands in flight across several.
-//! - Writers take turns. The users with commands in flight get equal shares of the node's [`WRITE_WINDOW_BYTES`], so the
-//!   queues on the way to the player stay short. A user with none in flight never waits for the others.
-//! - A user runs one query, one attach and one replay at a time per node, and the next starts only when the last is paid for.
+//! - Writers take turns. The users with commands in flight get equal shares of the node's [`WRITE_WINDOW_BYTES`], so
+//!   the queues on the way to the player stay short. A user with none in flight never waits for the others.
+//! - A user runs one query, one attach and one replay at a time per node. The next starts once the last is paid for.
 //! - Budgets are not replicated. They outlive connections, but are reset when the node restarts.
 
 mod table;

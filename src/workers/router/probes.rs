@@ -1,7 +1,7 @@
 //! Probes the workers, and reports how far each is behind its clients' events (see `unhandled_events`).
 //!
 //! A probe is a `server_event` for a namespace that cannot exist, because all released workers respond to that with an
-//! empty ack, without running any of the application's code. It names its receiver as its sender, as no real event does.
+//! empty ack, without running any of the application's code. Unlike a real event, it names its receiver as its sender.
 
 use std::{collections::BTreeMap, time::Duration};
 
