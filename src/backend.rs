@@ -12,7 +12,7 @@
 //! | `chat/request/backend_hooks.rs` | makes these requests, after the middleware and the access rule |
 //! | `node/webhook.rs` | sends the events of `raft/src/state/cluster/outbox.rs` |
 
-mod concurrency_limit;
+pub(crate) mod concurrency_limit;
 pub(crate) mod credentials;
 pub(crate) mod endpoint;
 pub(crate) mod event_hooks;

@@ -34,6 +34,7 @@ use super::{
 };
 use crate::{
     backend::{
+        concurrency_limit::Concurrency,
         endpoint::{Endpoint, JsonRequest, PostResult, RequestFailure, is_unreachable_status},
         failure_streak::FailureStreak,
         response::{is_app_refusal, parse_object, refusal_message},
@@ -49,8 +50,8 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::auth_hook::*;
 
-/// Maximum concurrent requests from one node to the backend. Further clients wait.
-const HOOK_CONCURRENCY_MAX: usize = 64;
+/// Concurrent requests from one node to the backend. Further clients wait.
+const HOOK_CONCURRENCY: Concurrency = Concurrency { initial: 16, max: 64 };
 /// How long a client may wait for a slot. It leaves time for the request before Socket.IO's connect timeout of 45 s.
 const HOOK_SLOT_WAIT_MAX: Duration = Duration::from_secs(40);
 /// Maximum size of a response. All of it may be stored with a session.
@@ -223,13 +224,7 @@ impl AuthHookClient {
         // clients that are about to.
         let new_quota = AddressQuota::newest_first;
         Ok(Self {
-            endpoint: Endpoint::open(
-                "hook.url",
-                &config.hook.url,
-                config.hook.timeout,
-                new_quota,
-                HOOK_CONCURRENCY_MAX,
-            )?,
+            endpoint: Endpoint::open("hook.url", &config.hook.url, config.hook.timeout, new_quota, HOOK_CONCURRENCY)?,
             forwarded_headers,
             cache_ttl: config.hook.keep,
             url_fingerprint: fingerprint(&config.hook.url),

@@ -1,13 +1,17 @@
 //! Decides how many requests a node may have at one backend, and how long each is awaited.
 //!
-//! **The limit** starts at its maximum, because a queue and a long distance look alike until responses arrive, and it
-//! stays there while they are *timely* (within the timeout). Late responses show a queue at the backend. The limit then
-//! falls to what the backend completes for this node in half a timeout (Little's law), and grows again with timely
-//! responses. Each node sees the queue that all of them cause, so they need no coordination. A request that gets no
-//! response leaves the limit alone, because it may hang on one client's data.
+//! **Slow start.** A queue and a long distance look alike until responses arrive. So a node sends a small initial number
+//! of requests, plus as many as the backend has just shown that it can complete in time (Little's law). A fast backend
+//! gets the maximum after one round trip, however distant it is.
+//!
+//! **The limit** stays at its maximum while responses are *timely* (within the timeout). Late responses show a queue at
+//! the backend. The limit then falls to what the backend completes for this node in half a timeout, and grows again
+//! with timely responses. Each node sees the queue that all of them cause, so they need no coordination. A request that
+//! gets no response leaves the limit alone, because it may hang on one client's data.
 //!
 //! **The timeout** of a request restarts on *progress*, which is a response to a request that was ahead of it. The
-//! requests that overran the backend before the limit fell are therefore finished, instead of being sent again.
+//! logins that overran the backend before the limit fell are therefore finished, instead of being sent again. Events
+//! also have a fixed deadline (`event_hooks`).
 //!
 //! **A request that has timed out** is still work for the backend, and keeps its slot until it is answered or *lost*.
 //! It is lost after a long time without progress, or once it is *overtaken*: a later request gets a timely response. If
@@ -38,13 +42,21 @@ const LINEAR_GROWTH: f64 = 0.25;
 const REORDERING: f64 = 0.2;
 /// Timeouts without progress that a request is given if the backend is known to have a queue.
 const QUEUED_TIMEOUTS: u32 = 3;
-/// This fraction of the maximum is a burst, which may have caused a queue before there is any evidence of one.
-const BURST: f64 = 0.25;
+/// This many overtaken requests are taken for a queue, rather than for requests that each hang on their own data.
+const MANY_OVERTAKEN: usize = 4;
+/// Timeouts that a full initial burst is given, which may have caused a queue before there is any evidence of one.
 const BURST_TIMEOUTS: u32 = 2;
 /// Timeouts without progress after which a request is lost.
 const LOST_TIMEOUTS: u32 = 10;
 /// Timeouts without any request after which the limit returns to its maximum.
 const IDLE_TIMEOUTS: u32 = 2;
+
+/// How many requests a node may have in flight: before any response, and at most.
+#[derive(Clone, Copy)]
+pub struct Concurrency {
+    pub initial: usize,
+    pub max: usize,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId(u64);
@@ -60,6 +72,8 @@ pub enum RequestState {
 
 struct Request {
     sent_at: Instant,
+    /// The number of responses since then.
+    later_responses: u32,
     first_progress_at: Option<Instant>,
     progress_at: Option<Instant>,
     is_overtaken: bool,
@@ -74,8 +88,11 @@ impl Request {
 
 pub struct ConcurrencyLimit {
     timeout: Duration,
+    initial: usize,
     max: f64,
     limit: f64,
+    /// The slots beyond `initial` that the latest response justifies.
+    proven: usize,
     sends_only_probes: bool,
     next_id: u64,
     in_flight: BTreeMap<RequestId, Request>,
@@ -86,11 +103,13 @@ pub struct ConcurrencyLimit {
 }
 
 impl ConcurrencyLimit {
-    pub fn new(max: usize, timeout: Duration) -> Self {
+    pub fn new(Concurrency { initial, max }: Concurrency, timeout: Duration) -> Self {
         Self {
             timeout,
+            initial,
             max: max as f64,
             limit: max as f64,
+            proven: 0,
             sends_only_probes: false,
             next_id: 0,
             in_flight: BTreeMap::new(),
@@ -103,8 +122,18 @@ impl ConcurrencyLimit {
     /// How many requests may be in flight now.
     pub fn slots(&self, now: Instant) -> usize {
         let needs_probe = self.in_flight.values().all(|request| request.time_without_progress(now) >= self.timeout);
-        let limit = if self.sends_only_probes { 1 } else { self.limit as usize };
+        let limit = if self.sends_only_probes { 1 } else { self.window() };
         if needs_probe { limit.max(self.in_flight.len() + 1) } else { limit }
+    }
+
+    fn window(&self) -> usize {
+        (self.limit as usize).min(self.initial + self.proven)
+    }
+
+    /// The age of the oldest request that is still awaited after its first timeout, or zero.
+    pub fn overdue_age(&self, now: Instant) -> Duration {
+        let oldest = self.in_flight.values().find(|request| request.state == RequestState::Awaited);
+        oldest.map(|request| now - request.sent_at).filter(|age| *age >= self.timeout).unwrap_or_default()
     }
 
     pub fn last_response_at(&self) -> Option<Instant> {
@@ -133,6 +162,7 @@ impl ConcurrencyLimit {
         self.next_id += 1;
         let request = Request {
             sent_at: now,
+            later_responses: 0,
             first_progress_at: None,
             progress_at: None,
             is_overtaken: false,
@@ -170,19 +200,19 @@ impl ConcurrencyLimit {
         }
         // The newest request is exempt, so that its client's next attempt probes a backend that is down.
         let is_newest = self.in_flight.keys().next_back() == Some(&id);
-        let is_burst = self.in_flight.len() as f64 >= self.max * BURST;
+        let is_burst = self.in_flight.len() >= self.initial;
         if is_burst && !is_newest { BURST_TIMEOUTS } else { 1 }
     }
 
     /// True if the request is overtaken, and seems to be in no queue. If many are overtaken but make progress, the
     /// backend answers some kinds at once, such as refusals, while the others queue for its database.
     fn hangs_alone(&self, request: &Request) -> bool {
-        let overtaken = || self.in_flight.values().filter(|other| other.is_overtaken).count() as f64;
-        request.is_overtaken && (request.progress_at.is_none() || overtaken() < self.limit * BURST)
+        let overtaken = || self.in_flight.values().filter(|other| other.is_overtaken).count();
+        request.is_overtaken && (request.progress_at.is_none() || overtaken() < MANY_OVERTAKEN)
     }
 
     pub fn end_without_response(&mut self, id: RequestId, now: Instant) {
-        let were_all_slots_held = self.in_flight.len() >= self.limit as usize;
+        let were_all_slots_held = self.in_flight.len() >= self.window();
         let Some(request) = self.in_flight.remove(&id) else { return };
         self.last_request_ended_at = Some(now);
         let is_silent = self.last_response_at().is_none_or(|at| now - at >= self.timeout * LOST_TIMEOUTS);
@@ -201,7 +231,12 @@ impl ConcurrencyLimit {
         let latency = now - answered.sent_at;
         let is_timely = latency < self.timeout;
         let reordering = self.timeout.mul_f64(REORDERING);
+        // The rate at which the backend responded during this request. If the request took long, that understates what
+        // a backend without a queue can do, so the responses of the last timeout count as well.
+        let rate = f64::from(answered.later_responses + 1) / latency.div_duration_f64(self.timeout);
+        self.proven = ((rate * TARGET_LATENCY).min(self.max) as usize).max(self.responses.len());
         for other in self.in_flight.values_mut() {
+            other.later_responses += 1;
             if other.sent_at + reordering >= answered.sent_at {
                 other.first_progress_at.get_or_insert(now);
                 other.progress_at = Some(now);

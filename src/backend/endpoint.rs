@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    concurrency_limit::{ConcurrencyLimit, RequestState},
+    concurrency_limit::{Concurrency, ConcurrencyLimit, RequestState},
     header_file::HeaderFile,
 };
 use crate::{
@@ -67,7 +67,8 @@ pub struct JsonRequest {
 /// Why a request has no usable response.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RequestFailure {
-    /// No slot became free in time, which is not the backend's failure. Names whose limit was hit, e.g. "this node".
+    /// The request waited too long behind others, which is not the backend's failure. Names whose limit was hit, e.g.
+    /// "this node".
     Busy(&'static str),
     Timeout(Duration),
     Connect(String),
@@ -77,7 +78,7 @@ pub enum RequestFailure {
 impl fmt::Display for RequestFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Busy(owner) => write!(f, "a request was not sent, because {owner} has too many in flight"),
+            Self::Busy(owner) => write!(f, "a request was given up, because {owner} has too many in flight"),
             Self::Timeout(timeout) => write!(f, "no response within {} ms", timeout.as_millis()),
             Self::Connect(why) | Self::Other(why) => f.write_str(why),
         }
@@ -92,14 +93,14 @@ impl Endpoint {
         url: &str,
         timeout: Duration,
         new_quota: fn(usize) -> AddressQuota,
-        concurrency_max: usize,
+        concurrency: Concurrency,
     ) -> Result<Self, String> {
         let url = parse_url_setting(url).map_err(|why| format!("{setting} {why}"))?;
         let client = HttpClient::from_env(&url).map_err(|why| format!("{setting}: {why}"))?;
         let slots = Slots {
             setting,
-            quota: new_quota(concurrency_max),
-            limit: Mutex::new(ConcurrencyLimit::new(concurrency_max, timeout)),
+            quota: new_quota(concurrency.initial),
+            limit: Mutex::new(ConcurrencyLimit::new(concurrency, timeout)),
             log_throttle: LogThrottle::new(RECENT_WINDOW),
         };
         Ok(Self {
@@ -116,9 +117,10 @@ impl Endpoint {
         self.header_file = file.clone();
     }
 
-    /// How long the oldest request has been waiting for a slot. Zero if none is waiting.
+    /// How long the oldest request has been waiting for a slot, or in the backend's own queue. Zero if none is.
     pub fn queue_age(&self) -> Duration {
-        self.slots.quota.queue_age()
+        let overdue_age = self.slots.limit.lock().overdue_age(Instant::now());
+        self.slots.quota.queue_age().max(overdue_age)
     }
 
     /// Returns a warning for the node's status if the backend was saturated recently, and still responds.

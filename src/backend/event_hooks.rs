@@ -6,11 +6,11 @@ use bytes::Bytes;
 use http::StatusCode;
 use tokio::{
     sync::{Semaphore, watch},
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
 use super::{
+    concurrency_limit::Concurrency,
     credentials::BackendCredentials,
     endpoint::{Endpoint, JsonRequest, RequestFailure},
     failure_streak::FailureStreak,
@@ -24,11 +24,8 @@ use crate::{
     limits::{address_quota::AddressQuota, log_throttle::LogThrottle},
 };
 
-/// Maximum concurrent checks per node, and as many forwarded events.
-const EVENT_HOOK_CONCURRENCY_MAX: usize = 256;
-/// How many timeouts an event waits for one of the node's slots. By default, that leaves time for the request within
-/// the `ackTimeout` that the manual recommends.
-const SLOT_WAIT_TIMEOUTS: u32 = 2;
+/// Concurrent checks per node, and as many forwarded events.
+const EVENT_HOOK_CONCURRENCY: Concurrency = Concurrency { initial: 32, max: 256 };
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Client for the backend, configured by the `backend.*` settings.
@@ -53,8 +50,6 @@ pub struct EventSender<'a> {
     pub is_check: bool,
     pub address: IpAddr,
     pub user_slots: &'a Semaphore,
-    /// Cancelled when the node is told to stop.
-    pub told_to_stop: &'a CancellationToken,
 }
 
 impl EventHooks {
@@ -65,8 +60,7 @@ impl EventHooks {
         }
         let open_endpoint = || {
             let (url, timeout) = (&config.backend.url, config.hook.timeout);
-            let mut endpoint =
-                Endpoint::open("backend.url", url, timeout, AddressQuota::new, EVENT_HOOK_CONCURRENCY_MAX)?;
+            let mut endpoint = Endpoint::open("backend.url", url, timeout, AddressQuota::new, EVENT_HOOK_CONCURRENCY)?;
             endpoint.set_header_file(&credentials.headers);
             Ok::<_, String>(endpoint)
         };
@@ -145,7 +139,7 @@ impl EventHooks {
             timeout(self.timeout(), sender.user_slots.acquire()).await.map_err(|_| RequestFailure::Busy("one user"))?;
         let slot = tokio::select! {
             biased;
-            slot = endpoint.acquire_slot(sender.address, self.timeout() * SLOT_WAIT_TIMEOUTS) => slot?,
+            slot = endpoint.acquire_slot(sender.address, self.timeout()) => slot?,
             () = self.wait_for_cutoff() => return Err(too_late()),
         };
         let _in_flight = self.in_flight.begin();
@@ -155,15 +149,12 @@ impl EventHooks {
         request.body = json::portable_json(&request.body);
         request.headers = self.signer.headers(id, now(), &request.body);
 
-        // A stop or an upgrade waits for one timeout, but not for the backend's whole queue.
-        let abandoned = async {
-            sleep(self.timeout()).await;
-            sender.told_to_stop.run_until_cancelled(self.wait_for_cutoff()).await;
-        };
-        tokio::select! {
-            biased;
-            response = endpoint.post_in_slot(slot, request) => response.map(status_and_body),
-            () = abandoned => Err(RequestFailure::Timeout(self.timeout())),
+        // The deadline is fixed, even in a queue. Applications rely on it to know when a verdict can no longer take
+        // effect, and a client that waited longer would send its event again.
+        match timeout(self.timeout(), endpoint.post_in_slot(slot, request)).await {
+            Ok(response) => response.map(status_and_body),
+            Err(_) if endpoint.saturation_warning().is_some() => Err(RequestFailure::Busy("the backend")),
+            Err(_) => Err(RequestFailure::Timeout(self.timeout())),
         }
     }
 

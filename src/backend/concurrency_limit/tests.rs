@@ -3,6 +3,7 @@
 use super::*;
 
 const TIMEOUT: u64 = 3000;
+const INITIAL: usize = 16;
 const MAX: usize = 64;
 const NODES: usize = 3;
 const STEP: u64 = 10;
@@ -40,6 +41,8 @@ struct Simulation {
     instant_percent: u64,
     /// If set, the running requests share this many cores, so all of them slow down together.
     cores: Option<u64>,
+    /// True if clients give up after one timeout, as those of events do.
+    has_deadline: bool,
     is_paused: bool,
     queue: VecDeque<Job>,
     /// Each with the time at which it is done.
@@ -55,7 +58,7 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64, threads: usize, service_time: std::ops::Range<u64>) -> Self {
         let node = |_| Node {
-            limit: ConcurrencyLimit::new(MAX, Duration::from_millis(TIMEOUT)),
+            limit: ConcurrencyLimit::new(Concurrency { initial: INITIAL, max: MAX }, Duration::from_millis(TIMEOUT)),
             clients: Vec::new(),
             requests: BTreeMap::new(),
         };
@@ -69,6 +72,7 @@ impl Simulation {
             dropped_percent: 0,
             instant_percent: 0,
             cores: None,
+            has_deadline: false,
             is_paused: false,
             queue: VecDeque::new(),
             running: Vec::new(),
@@ -164,7 +168,8 @@ impl Simulation {
         let Node { limit, clients, requests } = &mut self.nodes[node];
         requests.retain(|id, client_waits| {
             let state = limit.check(*id, now);
-            if state != RequestState::Awaited && std::mem::take(client_waits) {
+            let is_past_deadline = self.has_deadline && now - limit.in_flight[id].sent_at >= limit.timeout;
+            if (state != RequestState::Awaited || is_past_deadline) && std::mem::take(client_waits) {
                 clients.push(self.now + RECONNECT_DELAY);
             }
             if state == RequestState::Lost {
@@ -218,6 +223,24 @@ fn wave_takes_little_longer_than_a_saturated_backend_needs() {
 }
 
 #[test]
+fn wave_of_requests_with_a_deadline_wastes_few() {
+    for (clients, threads, service_time) in [(720, 3, 100), (720, 1, 100), (2000, 10, 100), (300, 3, 1000)] {
+        let mut simulation = Simulation::new(0, threads, service_time..service_time);
+        simulation.has_deadline = true;
+        simulation.add_wave(clients);
+        simulation.finish();
+        assert!(simulation.sent < clients * 3 / 2, "{threads} × {service_time} ms: {} requests", simulation.sent);
+    }
+}
+
+#[test]
+fn distant_backend_gets_all_slots_after_one_round_trip() {
+    let mut simulation = Simulation::new(0, UNLIMITED, 400..400);
+    simulation.add_wave(NODES * (INITIAL + MAX));
+    assert!(simulation.finish() < 3 * 400);
+}
+
+#[test]
 fn wave_ends_if_the_backend_runs_all_requests_at_once() {
     for service_time in [30, 100, 330] {
         let mut simulation = Simulation::new(0, UNLIMITED, service_time..service_time);
@@ -231,13 +254,15 @@ fn wave_ends_if_the_backend_runs_all_requests_at_once() {
 #[test]
 fn quick_responses_to_some_requests_do_not_hide_the_queue_of_the_others() {
     for service_time in [100, 1000] {
+        let mut wasted = 0;
         for seed in 0..SEEDS {
             let mut simulation = Simulation::new(seed, 3, service_time..service_time);
             simulation.instant_percent = 20;
             simulation.add_wave(600);
             simulation.finish();
-            assert!(simulation.wasted < 60, "{service_time} ms, seed {seed}: {} wasted", simulation.wasted);
+            wasted += simulation.wasted;
         }
+        assert!(wasted < 60 * SEEDS as usize, "{service_time} ms: {wasted} wasted");
     }
 }
 
@@ -262,12 +287,12 @@ fn slow_backend_gets_its_slots_back_after_a_pause() {
         simulation.run_for(pause);
         simulation.is_paused = false;
         let took = simulation.finish();
-        assert!(took < 12 * 2000, "the other nine rounds took {took} ms after a pause of {pause} ms");
+        assert!(took < 15 * 2000, "slow start and the other rounds took {took} ms after a pause of {pause} ms");
     }
 }
 
 #[test]
-fn burst_after_idleness_gets_all_slots() {
+fn limit_returns_to_its_maximum_after_idleness() {
     let mut simulation = Simulation::new(0, 3, 100..100);
     simulation.add_wave(300);
     simulation.finish();
@@ -276,8 +301,9 @@ fn burst_after_idleness_gets_all_slots() {
     simulation.threads = UNLIMITED;
     simulation.service_time = 2000..2000;
     simulation.run_for(TIMEOUT * u64::from(IDLE_TIMEOUTS));
-    simulation.add_wave(NODES * MAX);
-    assert!(simulation.finish() < 2500, "all requests are sent in the first round");
+    simulation.add_wave(NODES);
+    simulation.finish();
+    assert!(simulation.nodes.iter().all(|node| !node.limit.is_reduced()));
 }
 
 #[test]

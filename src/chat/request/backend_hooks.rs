@@ -114,7 +114,7 @@ pub(super) struct HookState {
     consecutive_timeouts: u8,
     last_request_ended_at: Option<Instant>,
     current_event_fails_fast: bool,
-    /// True if the last request got no slot. That is no evidence against this node or the backend.
+    /// True if the last request waited too long behind others. That is no evidence against this node or the backend.
     was_busy: bool,
 }
 
@@ -290,7 +290,6 @@ impl EventWorker {
             is_check,
             address: self.hook_state.client_address,
             user_slots: &self.budget.backend_requests,
-            told_to_stop: &self.chat.told_to_stop,
         };
         let response = hooks.post(&id, sender, request, || self.chat.cluster_time()).await;
         self.hook_state.end_request(response.as_ref().err());

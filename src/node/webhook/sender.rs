@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     backend::{
+        concurrency_limit::Concurrency,
         credentials::BackendCredentials,
         endpoint::{Endpoint, JsonRequest, RequestFailure},
         response::describe_status,
@@ -83,9 +84,9 @@ impl WebhookSender {
         } else {
             webhook.events.iter().cloned().collect()
         };
-        let concurrency_max = 1;
+        let concurrency = Concurrency { initial: 1, max: 1 };
         let mut endpoint =
-            Endpoint::open("webhook.url", &webhook.url, webhook.timeout, AddressQuota::new, concurrency_max)?;
+            Endpoint::open("webhook.url", &webhook.url, webhook.timeout, AddressQuota::new, concurrency)?;
         endpoint.set_header_file(credentials.webhook_headers());
         Ok(Some(Self {
             endpoint,

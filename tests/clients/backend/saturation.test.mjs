@@ -9,8 +9,9 @@ import { upgrade } from "../harness/in_place.mjs";
 import { ALLOW, gate, never, withBackend } from "../harness/signed_backend.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
 
+// A node's slots for logins after a quick response, and for events before any response.
 const LOGIN_SLOTS = 64;
-const EVENT_SLOTS = 256;
+const EVENT_SLOTS = 32;
 const range = (length) => [...Array(length).keys()];
 const admit = ({ auth }) => ({ status: 200, body: { user: auth.name } });
 const logIn = (node, name, transport = "websocket") =>
@@ -19,10 +20,10 @@ const allReady = (clients) => eventually("all are in", () => clients.every(({ re
 const warningsOf = async (cluster) =>
   (await cluster.admin(cluster.nodes[0], "/v1/cluster")).nodes.flatMap(({ warnings }) => warnings).join("\n");
 
-/// One thread that handles 40 requests a second in order of arrival, including those that nobody waits for.
-function oneThread(respond) {
+/// One thread that handles requests in order of arrival, including those that nobody waits for.
+function oneThread(respond, serviceMs = 25) {
   let queue = Promise.resolve();
-  return (request) => (queue = queue.then(() => sleep(25))).then(() => respond(request));
+  return (request) => (queue = queue.then(() => sleep(serviceMs))).then(() => respond(request));
 }
 
 function withHook({ nodes, settings }, body) {
@@ -80,6 +81,20 @@ for (const [kind, event] of [
     }),
   );
 }
+
+test(
+  "a check that waits in the backend's queue has no effect after hook.timeout",
+  withBackend({ nodes: 1, settings: { "hook.timeout": "1s" } }, async ({ cluster, backend }) => {
+    const clients = await Promise.all(range(10).map((n) => Client.ready(cluster.nodes[0].url, { user: `user${n}` })));
+    // The responses come steadily, but the last one after three timeouts.
+    backend.check = oneThread(() => ALLOW, 300);
+    const acks = await Promise.all(clients.map((client) => client.request("join", "lobby")));
+    const refused = clients.filter((_, n) => acks[n].error?.code === "unavailable");
+    assert.ok(refused.length > 0, JSON.stringify(acks));
+    await backend.check();
+    for (const client of refused) assert.deepEqual((await client.ok("rooms")).rooms, []);
+  }),
+);
 
 test(
   "slow forwarded events do not take the slots of checks",
