@@ -115,7 +115,7 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
     await seen.talk();
     await seen.away.next("message", ({ id }) => id === seen.tab.messages(seen.other).at(-1).id);
     const since = seen.away.log.slice(before).filter(({ event }) => !["connect_error", "moim:expired"].includes(event));
-    assert.deepEqual(since.map(({ event }) => event), ["ready", "message", "message"]);
+    assert.deepEqual(since.map(({ event }) => event), ["ready", "moim:offset", "message", "message"]);
   });
 
   /// A client in a room of each namespace, all over one link, and who talks in each.

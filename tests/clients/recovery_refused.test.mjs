@@ -59,12 +59,11 @@ test("what cannot be recovered", { timeout: 300_000 }, withCluster({ settings: S
     const { id } = await sender.ok("message", { room, text: "live" });
     await away.next("message", (message) => message.id === id);
     const since = away.log.slice(before).filter(({ event }) => !["connect_error", "moim:expired"].includes(event));
-    assert.deepEqual(since.map(({ event }) => event), ["ready", "message"], "nothing of what it missed");
+    assert.deepEqual(since.map(({ event }) => event), ["ready", "moim:offset", "message"], "nothing of what it missed");
     assert.deepEqual(away.finals, []);
     assert.deepEqual([...sender.events("offline"), ...sender.events("online")], [], "its user was there all the while");
     const gone = await eventually("the old session is gone", async () => (await http(two.admin, `/v1/sids/${was.sid}`)).status === 404);
     assert.ok(gone);
-    // The stock client keeps the offset of its former session until it gets another event.
     away.dropTransport();
     const again = await away.waitReady(away.readies.length + 1);
     assert.deepEqual([again.recovered, again.sid], [true, ready.sid]);
@@ -137,7 +136,7 @@ test("what cannot be recovered", { timeout: 300_000 }, withCluster({ settings: S
       // Events of the old session would have come before this answer.
       back.send('422["rooms"]');
       await back.next((packet) => packet.startsWith("432"));
-      assert.deepEqual(back.packets.filter((packet) => packet.startsWith("42")).length, 1, what);
+      assert.deepEqual(back.packets.filter((packet) => packet.startsWith("42")).length, 2, `${what}: ready and its offset`);
       back.destroy();
     }
   });
@@ -213,7 +212,7 @@ test("what cannot be recovered", { timeout: 300_000 }, withCluster({ settings: S
       const { id } = await victim.ok("message", { room, text: "among us" });
       await victim.next("message", (message) => message.id === id);
       assert.equal((await thief.request("history", { room })).error.code, "not_member");
-      assert.deepEqual(thief.log.map(({ event }) => event), ["ready", "ack"]);
+      assert.deepEqual(thief.log.map(({ event }) => event), ["ready", "moim:offset", "ack"]);
       assert.deepEqual([...victim.finals, ...thief.finals], []);
       for (const client of [victim, thief]) client.close();
     }

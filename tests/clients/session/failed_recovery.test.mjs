@@ -87,6 +87,7 @@ test(
       [current, old],
     ]) {
       const client = await Client.ready(from.url, { auth: { user: unique("user"), pid: "x".repeat(32) } });
+      delete client.socket.auth.pid;
       await client.ok("rooms");
       assert.equal(client.socket._lastOffset === undefined, from === old);
       for (const node of [to, from, to]) await recoversInQuietRooms(client, node);
