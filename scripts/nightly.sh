@@ -21,7 +21,7 @@
 #   balancer  10   6,000 default clients beside WebSocket-only ones, behind the shipped HAProxy file and round robin: their cost, an
 #                  upgrade in place, a crash and a rolling restart
 #   overload  45   6,000 stock clients behind HAProxy reconnect at once: after crashes and restarts, with TLS, a hook and workers
-#   company   25   2,000 users log in at once and load their rooms, then a rolling restart and a crash; also with ten times the rooms,
+#   company   15   2,000 users log in at once and load their rooms, then a rolling restart and a crash; also with ten times the rooms,
 #                  and with a tenth of the auth hook's capacity
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
