@@ -1,8 +1,8 @@
 //! Decides how many requests a node may have at one backend, and how long each is awaited.
 //!
-//! **Slow start.** A queue and a long distance look alike until responses arrive. So a node sends a small initial number
-//! of requests, plus as many as the backend has just shown that it can complete in time (Little's law). A fast backend
-//! gets the maximum after one round trip, however distant it is.
+//! **Slow start.** A queue and a long distance look alike until responses arrive. So a node sends a small initial
+//! number of requests, plus as many as the backend has just shown that it can complete in time (Little's law). A
+//! backend that responds well within the timeout gets the maximum after one round trip.
 //!
 //! **The limit** stays at its maximum while responses are *timely* (within the timeout). Late responses show a queue at
 //! the backend. The limit then falls to what the backend completes for this node in half a timeout, and grows again
@@ -64,15 +64,15 @@ pub struct RequestId(u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestState {
     Awaited,
-    /// Its client is told so, but it keeps its slot.
+    /// The request's client is told of the timeout, but the request keeps its slot.
     TimedOut,
-    /// It must be ended, which frees its slot.
+    /// The request must be ended, which frees its slot.
     Lost,
 }
 
 struct Request {
     sent_at: Instant,
-    /// The number of responses since then.
+    /// The number of responses to other requests since this one was sent.
     later_responses: u32,
     first_progress_at: Option<Instant>,
     progress_at: Option<Instant>,

@@ -45,7 +45,7 @@ pub struct EventHooks {
     log_throttle: LogThrottle,
 }
 
-/// Who causes a request, and for which event.
+/// The client that causes a request, and the kind of its event.
 pub struct EventSender<'a> {
     pub is_check: bool,
     pub address: IpAddr,
@@ -89,7 +89,7 @@ impl EventHooks {
         self.check_endpoint.timeout
     }
 
-    /// How long the oldest event has been waiting for one of the node's slots.
+    /// The age of the oldest event that waits for a slot, or in the backend's own queue.
     pub fn queue_age(&self) -> Duration {
         self.check_endpoint.queue_age().max(self.forward_endpoint.queue_age())
     }

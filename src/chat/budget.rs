@@ -50,7 +50,7 @@ const RESERVED_ROW_BYTES: u64 = 1536;
 const AVERAGED_COMMANDS: u64 = 16;
 /// A user's next command waits once this many bytes are reserved.
 const RESERVED_BYTES_MAX: u64 = 1 << 20;
-/// What all users of a node may reserve together: about 2,000 short messages, which keep the Raft pipeline full.
+/// The bytes that all users of a node may reserve together: about 2,000 short messages, which fill the Raft pipeline.
 const WRITE_WINDOW_BYTES: u64 = 3 << 20;
 /// A command also reserves this fraction of its size for each local recipient, for the player's work.
 const RECIPIENT_SIZE_DIVISOR: u64 = 16;

@@ -137,6 +137,10 @@ impl EventWorker {
         self.app.as_ref().is_none_or(|app| !app.of.without_chat)
     }
 
+    fn has_client_left(&self) -> bool {
+        self.seat.has_ended() || self.seat.is_transport_closed()
+    }
+
     fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.budget.read_state(&self.chat.store, read)
     }

@@ -165,7 +165,7 @@ impl EventWorker {
                 self.propose(command, echoed, name.to_owned(), ack).await;
                 // A graceful shutdown waits only for the commands of connected clients. If this client is gone, wait
                 // for the commit here, because the shutdown also waits for the `HookJob` that our caller holds.
-                if self.seat.has_ended() || self.seat.is_transport_closed() {
+                if self.has_client_left() {
                     drop(self.seat.wait_until_commands_acked().await);
                 }
             }

@@ -74,10 +74,6 @@ impl EventWorker {
             }
         }
     }
-
-    fn has_client_left(&self) -> bool {
-        self.seat.has_ended() || self.seat.is_transport_closed()
-    }
 }
 
 impl Query<'_> {

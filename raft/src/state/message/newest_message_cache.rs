@@ -27,7 +27,7 @@ pub struct NewestMessageCache(RefCell<CachedRooms>);
 
 #[derive(Debug, Default)]
 struct CachedRooms {
-    /// By the key prefix of the room's history.
+    /// The cached rooms, indexed by the key prefix of their history.
     rooms: HashMap<KeyBytes, CachedRoom>,
     added_items: usize,
 }

@@ -50,7 +50,7 @@ impl State {
     pub fn rooms_notified_of_presence(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         let is_small =
             |room: &Room| self.room(ns, room).is_some_and(|record| record.members <= self.limits.presence_limit);
-        // A member is visible in any ordinary room. Skipping that lookup halves the cost of a login.
+        // A member is visible in any ordinary room, so only conversations need the lookup.
         let is_visible = |room: &Room| !Conversation::has_room_name_prefix(room) || self.is_visible_in(ns, room, user);
         self.rooms_of_user(ns, user).into_iter().filter(|room| is_small(room) && is_visible(room)).collect()
     }
