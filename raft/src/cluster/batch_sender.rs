@@ -240,16 +240,16 @@ impl BatchSender {
             let mut leader_watch = self.leader.consensus.watch_leader();
             // Watch the leader's id rather than its address, which a leader that is no longer a member lacks.
             let known_leader = leader_watch.current();
+            let send_and_back_off = async {
+                self.send_once(batch).await?;
+                tokio::time::sleep(BATCH_RETRY_DELAY).await;
+                Ok(())
+            };
             tokio::select! {
                 biased;
                 progress = until_applied() => return progress,
-                sent = self.send_once(batch) => {
-                    sent?;
-                    if let Ok(progress) = tokio::time::timeout(BATCH_RETRY_DELAY, until_applied()).await {
-                        return progress;
-                    }
-                }
-                // Abandon the call to the old leader as soon as another is elected.
+                sent = send_and_back_off => sent?,
+                // Abandon the call to the old leader, or the delay after it, as soon as another is elected.
                 () = leader_watch.wait_for(|leader| *leader != known_leader) => {}
             }
         }
