@@ -10,6 +10,7 @@
 //! | [`accept`] | takes a connection from its first byte to a checked request |
 //! | [`engineio`] | the request layer in front of socketioxide: long-polling, handshakes and upgrades |
 //! | [`proxy`] | forwards requests for other nodes' sessions |
+//! | `refusal_holds`, `refusal_backoff` | slows down clients that are refused again and again |
 //! | [`transport`] | one record for each Engine.IO session, and the connections that carry it |
 //! | `admission` | admission control: how many handshakes may be in progress |
 //! | `gzip` | compresses poll responses |
@@ -31,6 +32,8 @@ pub mod polling_id;
 pub(crate) mod protocol_mismatch_warnings;
 pub mod proxy;
 pub mod rate_limit;
+pub(crate) mod refusal_backoff;
+pub(crate) mod refusal_holds;
 pub(crate) mod request;
 pub mod transport;
 

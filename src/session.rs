@@ -78,9 +78,10 @@ use self::{
     refusals::RefusalDelay,
 };
 use crate::{
-    client::{Transports, rate_limit::ClientRateLimits},
+    client::{Transports, rate_limit::ClientRateLimits, refusal_holds::RefusalHolds},
     config::Config,
     deploy::evidence::Evidence,
+    limits::capacity::ConnectionCapacity,
     observe::metrics::Metrics,
     socketio::Hub,
 };
@@ -99,6 +100,7 @@ pub(crate) struct Sessions {
     pub moved_without_session: AtomicU64,
     pub evidence: Mutex<Evidence>,
     pub refusal_delay: RefusalDelay,
+    pub refusal_holds: Arc<RefusalHolds>,
     pub connect_limiter: Arc<ConnectLimiter>,
     pub unserved: Arc<UnservedNamespaceLimiter>,
     /// Tasks that handle sockets and their requests.
@@ -117,7 +119,7 @@ pub(crate) struct SessionLimits {
 }
 
 impl Sessions {
-    pub fn new(config: &Config, store: Store, hub: Hub, metrics: Arc<Metrics>) -> Self {
+    pub fn new(config: &Config, store: Store, hub: Hub, metrics: Arc<Metrics>, capacity: ConnectionCapacity) -> Self {
         let rates = ClientRateLimits::new(config.limits.events, config.limits.bytes, metrics.limit_hits.clone());
         let transports = Transports::new(rates).with_malformed_packet_counter(metrics.malformed_packets.clone());
         Self {
@@ -136,11 +138,17 @@ impl Sessions {
             moved_without_session: AtomicU64::new(0),
             evidence: Mutex::default(),
             refusal_delay: RefusalDelay::default(),
+            refusal_holds: Arc::new(RefusalHolds::new(capacity)),
             connect_limiter: Arc::default(),
             unserved: Arc::default(),
             tasks: TaskTracker::new(),
             told_to_stop: CancellationToken::new(),
             stopping: CancellationToken::new(),
         }
+    }
+
+    /// The signal that a draining node paces itself by. A held refusal is no work in progress.
+    pub fn connects_in_progress(&self) -> usize {
+        self.transports.connects_in_progress().saturating_sub(self.refusal_holds.held_connects())
     }
 }

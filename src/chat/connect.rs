@@ -114,6 +114,7 @@ impl Admission for Chat {
             Err(AttachError::TooManySessions) => {
                 // The CONNECT succeeds, because a stock client does not retry after a CONNECT_ERROR.
                 self.count_user_limit_refusal(&client.ns, &client.user);
+                self.sessions.hold_refusal(connect).await;
                 connect.set_reply(&Sid::from_random(random_bytes()), None);
                 AdmissionOutcome::RefusedAfterReply(refusal::TOO_MANY_SESSIONS).store_in(&connect.socket);
                 Ok(())

@@ -50,6 +50,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const SHEDDING_WARNING: &str = "clients are arriving faster than this node can admit them, so it has shed some \
     within the last minute, and they will retry. This is expected after a crash; if it continues, add CPU or nodes";
 
+/// The reason given to a client that is shed.
+pub(super) const OVERLOADED: &str = "overloaded";
+
 /// Hands out one node's handshake permits.
 pub struct AdmissionControl {
     websocket_permits: AddressQuota,

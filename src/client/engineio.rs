@@ -25,6 +25,7 @@ mod long_poll;
 mod polling_requests;
 mod post_body;
 mod websocket_handshake;
+pub(crate) mod websocket_rejection;
 mod websocket_upgrade;
 
 use std::{
@@ -48,9 +49,11 @@ use self::{
     cross_origin::{CorsCheck, is_cross_origin_handshake},
     handshake_check::{HandshakeCheck, HandshakeRefusal},
     post_body::{POST_TIMEOUTS, PostError},
+    websocket_rejection::{RejectionHolds, WebSocketRejection},
 };
 use super::{
     address::ClientAddress,
+    admission::OVERLOADED,
     library_quirks::needs_close_frame,
     polling_id, protocol_mismatch_warnings,
     proxy::{NODE_UPGRADING_HTTP_STATUS, Proxy},
@@ -88,6 +91,7 @@ pub struct EngineIoRouter<S> {
     pub(super) close_session: CloseSessionFn,
     cors_check: Option<CorsCheck>,
     handshake_check: Option<HandshakeCheck>,
+    rejection_holds: Option<RejectionHolds>,
 }
 
 impl<S, B> EngineIoRouter<S>
@@ -103,7 +107,17 @@ where
     pub fn new(inner: S, pages: Router, transports: Transports, proxy: Proxy, max_payload: usize) -> Self {
         let service = inner.clone();
         let close_session = Arc::new(move |sid| post_close_packet(service.clone(), sid));
-        Self { inner, pages, transports, proxy, max_payload, close_session, cors_check: None, handshake_check: None }
+        Self {
+            inner,
+            pages,
+            transports,
+            proxy,
+            max_payload,
+            close_session,
+            cors_check: None,
+            handshake_check: None,
+            rejection_holds: None,
+        }
     }
 
     pub(crate) fn with_cors_check(self, cors_check: Option<CorsCheck>) -> Self {
@@ -112,6 +126,10 @@ where
 
     pub(crate) fn with_handshake_check(self, handshake_check: Option<HandshakeCheck>) -> Self {
         Self { handshake_check, ..self }
+    }
+
+    pub(crate) fn with_rejection_holds(self, holds: RejectionHolds) -> Self {
+        Self { rejection_holds: Some(holds), ..self }
     }
 
     /// Asks the application whether to accept a handshake. The ticket saves it from repeating the check at the CONNECT.
@@ -143,10 +161,10 @@ where
                 }
                 return refusal.response();
             }
-            Ok(EngineIoRequest::Open { .. }) if parts.extensions.get::<RejectedHandshakeMarker>().is_some() => {
-                return self.reject_websocket(parts, &connection);
-            }
             Ok(EngineIoRequest::Open { websocket }) => {
+                if let Some(RejectedHandshakeMarker { reason }) = parts.extensions.remove() {
+                    return self.reject_websocket(parts, &connection, client, reason);
+                }
                 // The session keeps this request. Handlers, workers and the process after an upgrade in place must
                 // see it as the client sent it.
                 if let Some(OriginalUri(uri)) = parts.extensions.remove() {
@@ -300,13 +318,25 @@ where
     }
 
     /// Rejects a WebSocket for a transient reason by opening and closing it, which makes the client retry.
-    fn reject_websocket(&self, mut parts: Parts, connection: &Connection) -> Response<Body> {
+    fn reject_websocket(
+        &self,
+        mut parts: Parts,
+        connection: &Connection,
+        client: SocketAddr,
+        reason: &str,
+    ) -> Response<Body> {
         let Some((response, upgrade)) = accept_websocket(&mut parts, connection) else {
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
-        let with_close_frame = needs_close_frame(&parts.uri, &parts.headers);
-        self.transports
-            .spawn_websocket_upgrade(websocket_handshake::open_and_close_websocket(upgrade, with_close_frame));
+        let rejection = WebSocketRejection {
+            upgrade,
+            address: client.ip(),
+            needs_close_frame: needs_close_frame(&parts.uri, &parts.headers),
+            headers: parts.headers,
+            // A client that was shed has already waited for admission.
+            holds: self.rejection_holds.clone().filter(|_| reason != OVERLOADED),
+        };
+        self.transports.spawn_websocket_upgrade(rejection.run().map(drop));
         response
     }
 }

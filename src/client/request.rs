@@ -26,7 +26,9 @@ pub(super) struct OriginalUri(pub Uri);
 
 /// Marks a WebSocket handshake that is not admitted, and that `engineio` has to reject.
 #[derive(Clone, Copy)]
-pub(super) struct RejectedHandshakeMarker;
+pub(super) struct RejectedHandshakeMarker {
+    pub reason: &'static str,
+}
 
 /// The JSON body of an Engine.IO error response.
 #[derive(PartialEq, Eq)]

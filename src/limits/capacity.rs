@@ -86,6 +86,11 @@ impl ConnectionCapacity {
         self.0.slots.available_permits() < self.0.size / 2
     }
 
+    /// True if at most a tenth of the slots are free.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.0.slots.available_permits() <= self.0.size.div_ceil(10)
+    }
+
     /// Why the next client would be rejected, or `None` if there is capacity. Also updates the record of being full.
     pub fn full_reason(&self) -> Option<String> {
         if self.0.slots.available_permits() == 0 {

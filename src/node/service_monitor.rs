@@ -174,6 +174,7 @@ impl Node {
         let has_old_node = others.iter().any(|other| other.is_older_and_differs_from(&own));
         self.sessions.refusal_delay.set_old_node_may_admit(has_old_node);
         self.sessions.refusal_delay.forget_old_refusals();
+        self.sessions.refusal_holds.forget_old_refusals();
     }
 
     /// Puts the node back into service despite its current problems, for the life of this process.

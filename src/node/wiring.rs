@@ -28,8 +28,10 @@ use crate::{
         delivery::{player::PlayObservers, seats::Seats},
     },
     client::{
-        AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, accept::load_shedding::LoadShedding,
+        AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy,
+        accept::load_shedding::LoadShedding,
         admission::AdmissionControl,
+        engineio::websocket_rejection::{NodeCondition, RejectionHolds},
     },
     config::{Ability, Config, ExplicitDefaults, FullConfig},
     handlers::Handlers,
@@ -69,12 +71,13 @@ impl Node {
             parts;
         let LoadedServices { auth, credentials, hooks, webhook, operators, namespaces } = services;
 
-        let sessions = Arc::new(new_sessions(&config, &store, &handlers, namespaces));
+        let metrics = Arc::new(Metrics::default());
+        let capacity = ConnectionCapacity::new(config.limits.connections, metrics.limit_hits.clone());
+        let sessions = Arc::new(new_sessions(&config, &store, &handlers, namespaces, metrics, capacity.clone()));
         let chat = new_chat(&config, &sessions, &handlers, auth, hooks);
         let workers = Workers::new(sessions.clone(), &config, config.program_decides_origins(&explicit_defaults));
         let owners = Owners::new(vec![workers.clone(), chat.0.clone()]);
 
-        let capacity = ConnectionCapacity::new(config.limits.connections, sessions.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
         let proxy = new_proxy(sessions.clone(), owners.clone(), config.drain.handler_timeout());
         let drain = Drainer {
@@ -143,6 +146,19 @@ impl Node {
         }
     }
 
+    pub(crate) fn rejection_holds(&self) -> RejectionHolds {
+        let health = self.health.clone();
+        let stopping = self.sessions.stopping.clone();
+        let condition = move || {
+            let is_leaving = health.is_draining() || stopping.is_cancelled();
+            (!is_leaving).then(|| NodeCondition {
+                admission: health.check_admission(),
+                other_node_may_serve: health.is_in_contact_with_live_peers(),
+            })
+        };
+        RejectionHolds { holds: self.sessions.refusal_holds.clone(), condition: Arc::new(condition) }
+    }
+
     pub(crate) fn admission_gate(&self) -> AdmissionGate {
         let admission_health = self.health.clone();
         let readiness_health = self.health.clone();
@@ -159,8 +175,14 @@ impl Node {
     }
 }
 
-fn new_sessions(config: &FullConfig, store: &Store, handlers: &Handlers, namespaces: ServedNamespaces) -> Sessions {
-    let metrics = Arc::new(Metrics::default());
+fn new_sessions(
+    config: &FullConfig,
+    store: &Store,
+    handlers: &Handlers,
+    namespaces: ServedNamespaces,
+    metrics: Arc<Metrics>,
+    capacity: ConnectionCapacity,
+) -> Sessions {
     store.set_observer(Box::new({
         let metrics = metrics.clone();
         move |observation| metrics.record_store_observation(observation)
@@ -171,7 +193,7 @@ fn new_sessions(config: &FullConfig, store: &Store, handlers: &Handlers, namespa
     let retention = config.broadcast_retention();
     let retention_of = Box::new(move |ns: &str| app_handlers.for_namespace(ns)?.keeps_events.then_some(retention));
     let hub = Hub::new(store.clone(), queue_limit, namespaces, retention_of);
-    Sessions::new(config, store.clone(), hub, metrics)
+    Sessions::new(config, store.clone(), hub, metrics, capacity)
 }
 
 fn new_chat(

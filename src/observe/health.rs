@@ -214,6 +214,13 @@ impl NodeHealth {
         }
     }
 
+    /// True if the cluster has a quorum and other live nodes, as far as this node knows.
+    pub(crate) fn is_in_contact_with_live_peers(&self) -> bool {
+        let store = &self.0.store;
+        let has_leader = self.time_since_leader_contact().is_some_and(|silent| silent < READY_WITHOUT_LEADER_TIMEOUT);
+        has_leader && store.read(|state| state.nodes().iter().any(|node| node.live && node.id != store.node()))
+    }
+
     /// Time since the last contact with a leader that has a quorum, or `None` if there has been none.
     pub fn time_since_leader_contact(&self) -> Option<Duration> {
         self.0.store.status().silent_for

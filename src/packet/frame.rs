@@ -2,6 +2,7 @@
 //! and to handle a client's small text frames. Payloads are never interpreted.
 
 use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// A close frame with code 1012, "service restart", which tells the client to reconnect.
 pub const CLOSE_RESTART_FRAME: [u8; 4] = [CLOSE_FRAME_FIRST_BYTE, 0x02, 0x03, 0xf4];
@@ -92,7 +93,28 @@ pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let (mask, payload) = rest.split_at_checked(MASK_BYTES)?;
     let is_valid =
         header[0] == TEXT_FRAME_FIRST_BYTE && payload.len() < 126 && header[1] == (MASK_BIT | payload.len() as u8);
-    is_valid.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
+    is_valid.then(|| unmask(payload, mask))
+}
+
+/// Reads and unmasks a client's next frame. Returns `None` unless it is a whole text frame with a payload under 64 KiB.
+pub(crate) async fn read_masked_text_frame(io: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
+    let [first, second] = io.read_u16().await.ok()?.to_be_bytes();
+    if first != TEXT_FRAME_FIRST_BYTE || second & MASK_BIT == 0 {
+        return None;
+    }
+    let length = match second & !MASK_BIT {
+        LENGTH_IN_64_BITS => return None,
+        LENGTH_IN_16_BITS => io.read_u16().await.ok()?,
+        short => short.into(),
+    };
+    let mask = io.read_u32().await.ok()?.to_be_bytes();
+    let mut payload = vec![0; length.into()];
+    io.read_exact(&mut payload).await.ok()?;
+    Some(unmask(&payload, &mask))
+}
+
+fn unmask(payload: &[u8], mask: &[u8]) -> Vec<u8> {
+    payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect()
 }
 
 /// Parses the first two bytes of a fragment of a client's text message. Returns its payload length, and whether it ends

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use moim_raft::command::{Position, Sid};
 use serde_json::value::RawValue;
 use socketioxide::socket::Socket;
+use tokio::time::Instant;
 
 use super::{
     Sessions,
@@ -17,7 +18,10 @@ use super::{
     resume::AttachedSeat,
 };
 use crate::{
-    client::Transport,
+    client::{
+        Transport,
+        refusal_backoff::{ClientKey, TemporaryRefusal},
+    },
     deploy::evidence::Fingerprint,
     limits::usual_handshake::{HandshakeProperty, origin_of},
     socketio::{PeerAdapter, SocketRef, SocketSink, service},
@@ -51,6 +55,8 @@ pub struct Connect {
     pub socket: SocketRef,
     pub transport: Transport,
     pub credentials: Fingerprint,
+    client: ClientKey,
+    began: Instant,
 }
 
 #[derive(PartialEq, Eq)]
@@ -82,6 +88,18 @@ impl Connect {
 }
 
 impl Sessions {
+    /// Waits before a temporary refusal, if this client keeps being refused. The middleware calls it for a `Cut`, so an
+    /// owner only has to if it ends the transport itself.
+    pub async fn hold_refusal(&self, connect: &Connect) {
+        let refusal = TemporaryRefusal {
+            client: connect.client,
+            other_node_may_serve: self.told_to_stop.is_cancelled() || self.refusal_delay.old_node_may_admit(),
+            is_interruptible: false,
+        };
+        // Boxed, because otherwise every task would reserve memory for this future.
+        Box::pin(self.refusal_holds.hold_connect(refusal, &connect.transport, connect.began)).await;
+    }
+
     /// Sets an admitted client's reply and initial offset, and records the admission unless the client was inherited.
     pub fn prepare_connect_reply(&self, connect: &Connect, attached: &AttachedSeat, reply: &ConnectReply) {
         let AttachedSeat { seat, received_up_to, .. } = attached;
@@ -125,23 +143,31 @@ fn supports_recovery(attached: &AttachedSeat) -> bool {
 
 /// The connect middleware of every served namespace.
 pub(super) async fn run_connect_middleware(
+    sessions: &Sessions,
     owner: &impl Admission,
     socket: SocketRef,
     auth: Option<Box<RawValue>>,
 ) -> Result<(), ConnectRefusal> {
     let transport = service::transport_of_socket(&socket).ok_or(ConnectRefusal::Cut)?;
-    let credentials = credentials::fingerprint(auth.as_deref(), &socket.req_parts().headers);
+    let headers = &socket.req_parts().headers;
+    let credentials = credentials::fingerprint(auth.as_deref(), headers);
+    let auth_json = auth.as_deref().map_or("", RawValue::get);
+    let client = ClientKey::new(transport.client_address().ip(), headers, socket.ns(), auth_json);
     if let Some(dynamic_namespace_lease) = transport.take_connect_lease(socket.ns()) {
         socket.extensions.insert(dynamic_namespace_lease);
     }
 
-    let connect = Connect { socket, transport, credentials };
+    let connect = Connect { socket, transport, credentials, client, began: Instant::now() };
     let result = match InheritedSeats::take(&connect.socket) {
         Some(seat) => continue_inherited_seat(owner, &connect, seat).await,
         None => {
             // An arrival that is never settled below is counted as a client that was neither admitted nor refused.
             connect.transport.record_arrival();
-            owner.admit(&connect, auth).await
+            let result = owner.admit(&connect, auth).await;
+            if let Err(ConnectRefusal::Cut) = result {
+                sessions.hold_refusal(&connect).await;
+            }
+            result
         }
     };
 

@@ -58,24 +58,29 @@ impl<F: Fn(&SocketIo, &str) + Send + Sync> NamespaceFactory for PatternFactory<F
 }
 
 /// Registers a namespace with its owner. A name with a segment in braces is a pattern for dynamic namespaces.
-pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &SocketIo, ns: &str) -> Result<(), String> {
+pub fn register_namespace(
+    sessions: &Arc<Sessions>,
+    owner: &impl Admission,
+    io: &SocketIo,
+    ns: &str,
+) -> Result<(), String> {
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }
     let owner_for_middleware = owner.clone();
     let owner_for_handler = owner.clone();
-    let transports = sessions.transports.clone();
+    let shared_sessions = sessions.clone();
     let middleware = move |socket: SocketRef, TryData(auth): TryData<Box<RawValue>>| {
         let owner = owner_for_middleware.clone();
-        let transports = transports.clone();
+        let sessions = shared_sessions.clone();
         if auth.is_err()
             && let Some(transport) = service::transport_of_socket(&socket)
         {
             transport.report_malformed_packet(MalformedPacket::Auth);
         }
         async move {
-            let connect = pin!(run_connect_middleware(&owner, socket, auth.ok()));
-            transports.track_connect(connect).await
+            let connect = pin!(run_connect_middleware(&sessions, &owner, socket, auth.ok()));
+            sessions.transports.track_connect(connect).await
         }
     };
     let handler = move |SocketExtractor(socket)| owner_for_handler.clone().attach_socket(socket);

@@ -47,6 +47,10 @@ impl RefusalDelay {
         self.old_node_may_admit.store(may_admit, Relaxed);
     }
 
+    pub fn old_node_may_admit(&self) -> bool {
+        self.old_node_may_admit.load(Relaxed)
+    }
+
     /// Forgets refusals that are too old to be counted. Call it periodically.
     pub fn forget_old_refusals(&self) {
         self.first_refusals.lock().retain(|_, at| at.elapsed() < RECENT_WINDOW);
@@ -91,7 +95,7 @@ impl Sessions {
         }
 
         let is_delayed = is_evidence
-            && self.refusal_delay.old_node_may_admit.load(Relaxed)
+            && self.refusal_delay.old_node_may_admit()
             && since_first_refusal.unwrap_or_default() < REFUSAL_DELAY_MAX;
         if is_delayed { ConnectRefusal::Cut } else { refusal }
     }

@@ -42,6 +42,7 @@ impl Admission for Arc<Workers> {
         let outcome = self.with_timeout(connect, self.ask_worker(connect, auth)).await;
         let result = outcome.unwrap_or_else(|failure| Err(connect.refuse_for_now(failure)));
         if let Err(ConnectRefusal::Cut) = result {
+            self.sessions.hold_refusal(connect).await;
             self.router().cut_transport(&connect.transport);
         }
         result
@@ -120,6 +121,7 @@ impl Workers {
             ConnectDecision::Refuse(error) => Err(self.refuse_with_error(connect, client, &error)),
             ConnectDecision::RefuseTransport => {
                 self.count_refusal(client);
+                self.sessions.hold_refusal(connect).await;
                 Err(self.refuse_transport(connect))
             }
         }

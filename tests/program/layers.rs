@@ -31,7 +31,8 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ("src/admin/peers", "removal_barrier node_reports local_actions worker_sockets peer_requests"),
     (
         "src/client",
-        "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request gzip library_quirks admission transport proxy engineio accept",
+        "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request gzip library_quirks admission transport \
+         refusal_backoff refusal_holds proxy engineio accept",
     ),
     (
         "src/socketio",

@@ -40,7 +40,7 @@ pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
 
 fn handle_extension_request(node: &Node, request: extension::Request) -> extension::Response {
     match request {
-        extension::Request::Connects => extension::Response::Connects(node.sessions.transports.connects_in_progress()),
+        extension::Request::Connects => extension::Response::Connects(node.sessions.connects_in_progress()),
     }
 }
 

@@ -93,7 +93,7 @@ pub(super) fn session_rejection_response<B>(request: &mut Request<B>, reason: &'
     let headers = request.headers();
     if is_websocket_handshake(headers) && !headers.contains_key(BALANCER_RETRY_HEADER) && !needs_http_rejection(headers)
     {
-        request.extensions_mut().insert(RejectedHandshakeMarker);
+        request.extensions_mut().insert(RejectedHandshakeMarker { reason });
         return None;
     }
     Some(unavailable_response(reason))

@@ -13,13 +13,10 @@ use tower::{Service, ServiceExt, service_fn};
 use super::health_and_admission::{HealthCheckFn, session_rejection_response};
 use crate::client::{
     address::ClientAddress,
-    admission::{AdmissionControl, Overloaded},
+    admission::{AdmissionControl, OVERLOADED, Overloaded},
     request::{ProxiedMarker, RejectedHandshakeMarker, is_engineio_path, opens_session, query_param},
     transport::table::Transports,
 };
-
-/// The reason given to a client that is shed.
-const OVERLOADED: &str = "overloaded";
 
 pub struct LoadShedding {
     pub admission: Arc<AdmissionControl>,

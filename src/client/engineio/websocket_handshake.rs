@@ -1,33 +1,11 @@
-//! Responds to WebSocket handshakes as Socket.IO's server does. If a client cannot be admitted now, its WebSocket is
-//! accepted and immediately closed.
-//!
-//! It is accepted first because a stock client with `tryAllTransports` takes any other refusal to mean that the network
-//! blocks WebSockets, and then keeps long-polling for as long as it is connected. A briefly open WebSocket makes it
-//! retry from the start, perhaps on another node. C# is the exception: see `library_quirks`.
-
-use std::time::Duration;
+//! Responds to WebSocket handshakes as Socket.IO's server does.
 
 use axum::body::Body;
 use http::{
     HeaderMap, HeaderValue, Response, StatusCode,
     header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE},
 };
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, copy, sink},
-    time::timeout,
-};
 use tungstenite::handshake::derive_accept_key;
-
-use crate::packet::frame::{CLOSE_RESTART_FRAME, text_frame};
-
-/// How long a rejected client has to close the connection.
-const REJECTED_WEBSOCKET_TIMEOUT: Duration = Duration::from_secs(5);
-const DISCARDED_BYTES_MAX: u64 = 1 << 20;
-/// Engine.IO's OPEN packet with a placeholder for the id, because no session is created.
-const PLACEHOLDER_OPEN_PACKET: &[u8] =
-    br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
 
 /// Builds the 101 response. Returns `None` if the request has no key.
 pub(super) fn websocket_accept_response(request: &HeaderMap) -> Option<Response<Body>> {
@@ -49,19 +27,6 @@ fn choose_subprotocol(request: &HeaderMap, response: &mut HeaderMap) {
     if let Some(Ok(name)) = first.map(HeaderValue::from_str) {
         response.insert(SEC_WEBSOCKET_PROTOCOL, name);
     }
-}
-
-/// Opens a WebSocket that was just accepted, and closes it at once.
-pub(super) async fn open_and_close_websocket(upgrade: OnUpgrade, with_close_frame: bool) {
-    let close_frame: &[u8] = if with_close_frame { &CLOSE_RESTART_FRAME } else { &[] };
-    let close = async {
-        let mut io = TokioIo::new(upgrade.await.ok()?);
-        io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), close_frame].concat()).await.ok()?;
-        io.shutdown().await.ok()?;
-        // Discard input until the client closes. Closing first would reset the connection and might lose the response.
-        copy(&mut io.take(DISCARDED_BYTES_MAX), &mut sink()).await.ok()
-    };
-    timeout(REJECTED_WEBSOCKET_TIMEOUT, close).await.ok();
 }
 
 #[cfg(test)]

@@ -133,7 +133,6 @@ impl Transports {
         connect.await
     }
 
-    /// The signal that a draining node paces itself by.
     pub(crate) fn connects_in_progress(&self) -> usize {
         self.connects.len()
     }

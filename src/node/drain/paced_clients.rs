@@ -125,7 +125,7 @@ impl<'a, C: Closable> Pacer<'a, C> {
 fn poll_connects_in_progress(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, usize)> {
     let request = async move || {
         if node == sessions.store.node() {
-            return Some(sessions.transports.connects_in_progress());
+            return Some(sessions.connects_in_progress());
         }
         let response = extension::send(&sessions.store, node, &extension::Request::Connects, PEER_QUERY_TIMEOUT).await;
         response.map(|extension::Response::Connects(connects)| connects)

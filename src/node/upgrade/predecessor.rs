@@ -189,6 +189,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         let is_connecting = |transport: &Transport| transport.is_websocket() && !sessions.clients.contains(transport);
         let deadline = Instant::now() + PENDING_CONNECTS_TIMEOUT;
         loop {
+            sessions.refusal_holds.release_connects();
             // Sleep first, because the client port may still accept one more connection.
             sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
             let all_have_transports = upgrade.new_connections.is_empty() && !sessions.transports.has_websocket_probes();

@@ -230,6 +230,7 @@ fn client_port_service(node: &Node, app: Option<Router>) -> (ClientPortService, 
     let hub = node.sessions.hub.clone();
     let (service, io) = service::build_client_port_service(&settings, transports, node.proxy.clone(), pages, hub);
     let has_non_worker_namespaces = node.config.has_chat() || !node.chat.team.is_empty();
+    let service = service.with_rejection_holds(node.rejection_holds());
     let service = service.with_handshake_check(node.workers.handshake_check(has_non_worker_namespaces));
     (service.with_cors_check(node.workers.cors_check(has_non_worker_namespaces)), io)
 }
