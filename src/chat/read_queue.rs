@@ -17,7 +17,7 @@ use crate::{
 
 /// Work for up to this many rooms is as cheap as other requests.
 pub const FEW_ROOMS_MAX: usize = 32;
-/// Half of the recommended `ackTimeout`, so that a client is refused before it gives up and repeats the request.
+/// Half of the client module's ack timeout, so that a client is refused before it gives up and repeats the request.
 const QUERY_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer, because a client that is disconnected must authenticate again.
 const ATTACH_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);

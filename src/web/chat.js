@@ -1,15 +1,7 @@
 "use strict";
 
-// The recommended options of src/docs/chat/connect.md, except for retries, which the store handles.
 /** @type {ChatSocket} */
-const socket = io({
-  path: `${base}socket.io/`,
-  auth: credentials,
-  autoConnect: false,
-  transports: ["websocket", "polling", "websocket"],
-  tryAllTransports: true,
-  reconnectionDelay: 50,
-});
+const socket = createSocket(io, { path: `${base}socket.io/`, auth: credentials, autoConnect: false });
 const store = createStore(socket, { pageSize: 100 });
 
 // Later scripts register handlers too.

@@ -4,7 +4,10 @@ use std::sync::LazyLock;
 
 use axum::response::Response;
 
-use super::{chat_client_files::CLIENT_STORE, inlined_page::InlinedHtmlPage};
+use super::{
+    chat_client_files::{CLIENT_MODULE, CLIENT_STORE},
+    inlined_page::InlinedHtmlPage,
+};
 
 /// Styles and scripts, in the same order as in `index.html`.
 const CHAT_PAGE_ASSETS: [(&str, &str); 19] = [
@@ -30,11 +33,17 @@ const CHAT_PAGE_ASSETS: [(&str, &str); 19] = [
 ];
 
 static CHAT_PAGE: LazyLock<InlinedHtmlPage> = LazyLock::new(|| {
-    // An inlined module cannot be imported, so turn the store into a script that defines only its export.
-    let body = CLIENT_STORE.replace("\nexport function createStore", "\nfunction createStore");
-    let store = format!("const createStore = (() => {{ \"use strict\"; {body}\nreturn createStore; }})();");
-    InlinedHtmlPage::new(include_str!("index.html"), &[&CHAT_PAGE_ASSETS[..], &[("moim-store.js", &store)]].concat())
+    let client = module_as_script(CLIENT_MODULE, "createSocket");
+    let store = module_as_script(CLIENT_STORE, "createStore");
+    let modules = [("moim-client.js", client.as_str()), ("moim-store.js", store.as_str())];
+    InlinedHtmlPage::new(include_str!("index.html"), &[&CHAT_PAGE_ASSETS[..], &modules].concat())
 });
+
+/// An inlined module cannot be imported, so this turns it into a script that defines one of its exports as a global.
+fn module_as_script(module: &str, export: &str) -> String {
+    let body = module.replace("\nexport ", "\n");
+    format!("const {export} = (() => {{ \"use strict\"; {body}\nreturn {export}; }})();")
+}
 
 pub async fn serve_chat_page() -> Response {
     CHAT_PAGE.response("ws: wss:")

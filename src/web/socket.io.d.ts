@@ -1,6 +1,7 @@
 /** The global that `socket.io.min.js` makes. */
 declare const io: typeof import("socket.io-client").io;
-/** The global that `chat_page.rs` makes of the client store. */
+/** The globals that `chat_page.rs` makes of the client module and the client store. */
+declare const createSocket: typeof import("../chat/moim-client.mjs").createSocket;
 declare const createStore: typeof import("../chat/moim-store.mjs").createStore;
 
 /** The chat's events as the page uses them: a text may be any JSON, and a message may be a reply. */

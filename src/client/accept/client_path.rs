@@ -59,7 +59,8 @@ impl ClientPath {
             "/" if !is_root_path => true,
             "" | "/" => query_param(uri, "EIO").is_some(),
             // The files of the client library.
-            _ => suffix.starts_with("/socket.io.") || suffix.starts_with("/moim-store.") || suffix == "/moim.d.ts",
+            "/moim.d.ts" => true,
+            _ => ["/socket.io.", "/moim-client.", "/moim-store."].iter().any(|prefix| suffix.starts_with(prefix)),
         };
         is_match.then_some(suffix)
     }

@@ -2,6 +2,7 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { io } from "socket.io-client";
+import { createSocket, send } from "../../../src/chat/moim-client.mjs";
 import { Client, unique } from "../harness/client.mjs";
 import { withCluster } from "../harness/cluster.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
@@ -17,8 +18,11 @@ const ROLLS = 2;
 const settings = { "history.size": 100_000 };
 
 const AsyncFunction = (async () => {}).constructor;
-/** Runs printed code with these variables. */
-const run = (code, variables) => new AsyncFunction(...Object.keys(variables), code)(...Object.values(variables));
+/** Runs printed code with the client module and these variables in place of its imports. */
+function run(code, given) {
+  const variables = { createSocket, send, ...given };
+  return new AsyncFunction(...Object.keys(variables), code.replace(/^import .*/gm, ""))(...Object.values(variables));
+}
 
 async function delayedBalancer(cluster, cleanup) {
   const haproxy = await Haproxy.start(cluster, { mode: "offered" });
@@ -63,25 +67,22 @@ test(
   withCluster({ settings }, async ({ cluster, cleanup }) => {
     const url = await delayedBalancer(cluster, cleanup);
     const code = codeTitled(["../../README.md"], "client.js");
-    const connect = (options) => io(url, { ...options, forceNew: true });
-    const start = () => run(`${code}\nreturn { socket, send };`, { io: connect, token: undefined });
+    const variables = { io: (_url, options) => io(url, options), fetch: () => "ignored" };
+    const start = () => run(`${code}\nreturn socket;`, variables);
     const clients = await Promise.all(Array.from({ length: SENDERS }, start));
-    cleanup(() => clients.forEach(({ socket }) => socket.close()));
+    cleanup(() => clients.forEach((socket) => socket.close()));
     const moved = new Set();
-    for (const { socket } of clients) socket.on("disconnect", () => moved.add(socket));
+    for (const socket of clients) socket.on("disconnect", () => moved.add(socket));
 
     const emitted = await emitDuringRolls(
       cluster,
-      clients.map(({ send }) => send),
+      clients.map((socket) => (text) => send(socket, "message", { room: "lobby", text })),
     );
-    const all = emitted.flat();
-    // A machine that stalls can make the cluster refuse a message for now. That is no silent loss.
-    const acks = await Promise.all(all.map(({ result }) => result));
-    const refused = new Set(all.filter((_, nth) => acks[nth].error?.retry).map(({ text }) => text));
-    const stored = (await storedTexts(cluster)).filter((text) => !refused.has(text));
+    await Promise.all(emitted.flat().map(({ result }) => result));
+    const stored = await storedTexts(cluster);
     assert.equal(moved.size, SENDERS);
     for (const [nth, messages] of emitted.entries()) {
-      const texts = messages.map(({ text }) => text).filter((text) => !refused.has(text));
+      const texts = messages.map(({ text }) => text);
       assert.deepEqual(
         stored.filter((text) => text.startsWith(`${nth}:`)),
         texts,
@@ -97,7 +98,7 @@ test(
     cleanup(() => proxy.close());
     const witness = await Client.ready(cluster.nodes[0].url, { user: "witness" });
     await witness.ok("join", "lobby");
-    const code = codeTitled(["start/tutorial.md"], "hello.mjs").replace(/^import .*/m, "");
+    const code = codeTitled(["start/tutorial.md"], "hello.mjs");
     // The first line of output is the ack of the join. The ack of the message is then lost.
     const output = [];
     const log = (line) => output.push(line) === 1 && proxy.link().drop("down");

@@ -3,9 +3,11 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execSync, spawn } from "node:child_process";
-import { appendFileSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
+import { appendFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { io } from "socket.io-client";
+import { createSocket } from "../../../src/chat/moim-client.mjs";
 import { CAN_ALL } from "../harness/chat.mjs";
 import { withCluster } from "../harness/cluster.mjs";
 import { codeOf, codeTitled } from "../harness/manual.mjs";
@@ -24,22 +26,13 @@ const wordsOf = (output) =>
     .trim()
     .split(/\s+/);
 
-/// The options of each `io(…)` call in this code that has one option on each line, except those that differ between apps.
-function clientOptionsIn(code) {
-  const calls = [...code.matchAll(/\bio\([^\n]*\{\n(.*?)\n *\}\);/gs)];
-  const linesOf = (options) => options.split("\n").map((line) => line.trim());
-  return calls.map(([, options]) => linesOf(options).filter((line) => !/^(auth|autoConnect|path)\b/.test(line)));
-}
-
-test("the README, the tutorial and the chat page use the options that connect.md recommends", () => {
-  const [recommended] = clientOptionsIn(codeOf("chat/connect.md", "js").join(""));
-  assert.deepEqual(clientOptionsIn(codeOf("../../README.md", "js").join("")), [recommended]);
-  assert.deepEqual(clientOptionsIn(codeOf("start/tutorial.md", "js").join("")), [recommended, recommended]);
-
-  const forStore = recommended.filter((line) => !/^(retries|ackTimeout):/.test(line));
-  const chatPage = readFileSync(new URL("../../../src/web/chat.js", import.meta.url), "utf8");
-  assert.deepEqual(clientOptionsIn(chatPage), [forStore]);
-  assert.deepEqual(clientOptionsIn(codeTitled(["chat/store.md"], "login.ts")), [forStore]);
+test("the client module has the options that connect.md recommends", () => {
+  const [, printed] = codeOf("chat/connect.md", "js")
+    .join("")
+    .match(/const tuned = io\(.*?, (\{.*?\n\})\);/s);
+  const { auth, ...recommended } = new Function(`return ${printed}`)();
+  const socket = createSocket(io, { auth, autoConnect: false });
+  for (const [name, value] of Object.entries(recommended)) assert.deepEqual(socket.io.opts[name], value, name);
 });
 
 test(
@@ -49,8 +42,13 @@ test(
     const blocksOf = (page) =>
       codeOf(`chat/${page}.md`, "js").map((code) => code.replaceAll("http://127.0.0.1:3000", cluster.nodes[0].url));
     symlinkSync(fileURLToPath(new URL("../node_modules", import.meta.url)), file("node_modules"));
-    const download = codeTitled(["chat/store.md"], "Download the store");
-    execSync(download.replace("http://127.0.0.1:3000", cluster.nodes[0].url), { cwd: cluster.folder, stdio: "pipe" });
+    const download =
+      codeTitled(["chat/connect.md"], "Download the client module") +
+      codeTitled(["chat/store.md"], "Download the store");
+    execSync(download.replaceAll("http://127.0.0.1:3000", cluster.nodes[0].url), {
+      cwd: cluster.folder,
+      stdio: "pipe",
+    });
     for (const code of PAGES.flatMap(blocksOf).filter(fileOf)) appendFileSync(file(fileOf(code)), code);
 
     for (const page of PAGES) {

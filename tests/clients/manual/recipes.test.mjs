@@ -259,26 +259,26 @@ test(
       });
 
       await step("the served types check the component and the README's client, and find a wrong event", async () => {
-        for (const name of ["moim.d.ts", "moim-store.d.mts", "moim-store.mjs"])
+        for (const name of ["moim.d.ts", "moim-client.d.mts", "moim-client.mjs", "moim-store.d.mts", "moim-store.mjs"])
           writeFileSync(file(name), (await http(node.client, `/socket.io/${name}`)).text);
         for (const name of ["room.tsx", "login.ts"]) writeFileSync(file(name), codeTitled(["chat/store.md"], name));
-        writeFileSync(
-          file("readme.ts"),
-          `
-      import { io } from "socket.io-client";
-      import type { ChatSocket } from "./moim";
-      declare const token: string;
-      ${codeOf("../../README.md", "js")
-        .find((code) => code.includes("const socket"))
-        .replace("const socket", "$&: ChatSocket")}`,
-        );
+        writeFileSync(file("readme.ts"), codeTitled(["../../README.md"], "client.js"));
         writeFileSync(
           file("wrong.ts"),
           `
       import { io } from "socket.io-client";
       import type { ChatSocket } from "./moim";
+      import type { Socket } from "socket.io-client";
+      import { createSocket, send } from "./moim-client.mjs";
       import { createStore } from "./moim-store.mjs";
       const socket: ChatSocket = io();
+      const own = createSocket(io, "https://chat.example", { token: async () => null, path: "/ws" });
+      (await send(own, "history", { room: "lobby" })).messages[0].text.trim();
+      (await send(own, "rooms")).rooms[0].trim();
+      // @ts-expect-error
+      send(own, "message", { room: "lobby" });
+      send(own, "handledInRust", 1);
+      send(createSocket<Socket>(io), "message", "for a worker");
       createStore(io()).getHistory({ to: "bob" }).messages[0].text.trim();
       // @ts-expect-error
       createStore(socket).request("react", { room: "lobby", id: "000000000mk" });
@@ -394,14 +394,14 @@ test(
 
       await step("a logout closes the store, and the next login sees nothing of the former user", async () => {
         const { logIn } = await import(file("login.js"));
-        const former = logIn(node.url, { user: "ada" });
+        const former = logIn(node.url, { auth: { user: "ada" } });
         cleanup(former.logOut);
         await former.store.settled();
         assert.ok(former.store.getSnapshot().rooms.some(({ room }) => room === "private"));
         former.logOut();
         assert.match((await former.store.send({ room: "private", text: "too late" })).error.message, /closed/);
 
-        const { store, logOut } = logIn(node.url, { user: "cy" });
+        const { store, logOut } = logIn(node.url, { auth: { user: "cy" } });
         cleanup(logOut);
         assert.deepEqual(store.getSnapshot().rooms, []);
         assert.ok((await store.request("join", "lobby")).ok);

@@ -72,7 +72,7 @@ test(
       );
       assert.deepEqual(
         readdirSync(installed, { recursive: true }).sort(),
-        [...sources, "LICENSE-APACHE", "LICENSE-MIT"].sort(),
+        [...sources, "LICENSE-APACHE", "LICENSE-MIT", "moim-client.d.mts", "moim-client.mjs", "moim.d.ts"].sort(),
       );
       const { version } = JSON.parse(readFileSync(join(installed, "package.json"), "utf8"));
       assert.ok(tarball.endsWith(`/moim-${version}.tgz`), "package.json has the version of Cargo.toml");
@@ -81,6 +81,8 @@ test(
         run(process.execPath, "--input-type=module", "-e", 'import { moim } from "moim"; console.log(typeof moim)'),
         "function",
       );
+      const importClient = 'console.log(Object.keys(await import("moim/client")).join())';
+      assert.equal(run(process.execPath, "--input-type=module", "-e", importClient), "createSocket,send");
     });
 
     const workerPorts = [await freePort(), await freePort()];

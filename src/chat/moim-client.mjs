@@ -1,0 +1,217 @@
+// moim's client module: connects a stock Socket.IO socket, keeps its token fresh, and sends requests safely.
+// Each node serves this file at `/socket.io/moim-client.mjs`, and `moim-client.d.mts` describes its functions.
+
+/** @import { Socket } from "socket.io-client" */
+/** @import { GetToken, Options } from "./moim-client.mjs" */
+
+/** The second "websocket" lets a client that has fallen back to polling upgrade again. */
+const WEBSOCKET_FIRST = ["websocket", "polling", "websocket"];
+const RESPONSE_TIMEOUT_MS = 10_000;
+/** Well within `mid.window`, so that the server recognises every retry. */
+const SEND_TIMEOUT_MS = 60_000;
+/** Number of lost connections after which the request that was in flight each time counts as their cause. */
+const DROPS_MAX = 5;
+const RENEWAL_DELAY_MAX_MS = 86_400_000;
+/** The chat's requests. Repeating one has no further effect. */
+const IDEMPOTENT = /^(message|edit|delete|react|read|receipts|reactions|join|leave|history|rooms|users|blocks?)$/;
+
+/** `user` is set only in the chat's namespaces. @type {WeakMap<Socket, { queue: Promise<unknown>, user?: string, isReady?: boolean }>} */
+const senders = new WeakMap();
+
+const backoffMs = (failures = 0) => Math.min(500 * 2 ** failures, 4000) * (0.75 + Math.random() / 2);
+const toError = (/** @type {any} */ error) =>
+  Object.assign(new Error(error?.message ?? error), { code: error?.code, retry: error?.retry });
+const unavailable = (message = "") => toError({ code: "unavailable", message, retry: true });
+
+/** Waits for this time, or until the connection's state changes. @type {(socket: Socket, ms: number) => Promise<void>} */
+const pause = (socket, ms) =>
+  new Promise((resolve) => {
+    const resume = () => {
+      clearTimeout(timer);
+      socket.off("connect", resume).off("ready", resume).io.off("close", resume);
+      resolve();
+    };
+    const timer = setTimeout(resume, ms);
+    socket.on("connect", resume).on("ready", resume).io.on("close", resume);
+  });
+
+/** @type {(io: (url: any, options: object) => Socket, url?: string | Options, options?: Options) => Socket} */
+export function createSocket(io, url, { token, ...options } = {}) {
+  if (typeof url === "object") return createSocket(io, undefined, url);
+  const defaults = { transports: WEBSOCKET_FIRST, tryAllTransports: true, reconnectionDelay: 50 };
+  // The manager's settings change below, so no other socket may share it.
+  const socket = io(url, { ...defaults, ...options, forceNew: true });
+  if (!options.transports) pollAfterTimeout(socket);
+  reconnectAtOnceAfterDrain(socket);
+  if (token !== undefined) keepTokenFresh(socket, typeof token === "function" ? token : () => token);
+
+  const sender = { queue: Promise.resolve(), isReady: false };
+  senders.set(socket, sender);
+  socket.on("disconnect", () => (sender.isReady = false));
+  socket.on("ready", (ready) => {
+    // A worker may have a `ready` event of its own.
+    if (ready?.sid === socket.id && "recovered" in ready) Object.assign(sender, { user: ready.user, isReady: true });
+  });
+  return socket;
+}
+
+/** `tryAllTransports` does not cover a WebSocket whose frames a proxy holds back. @param {Socket} socket */
+function pollAfterTimeout({ io: manager }) {
+  manager.on("error", ({ message }) => message === "timeout" && (manager.opts.transports = ["polling", "websocket"]));
+  manager.on("open", () => manager.engine.once("upgrade", () => (manager.opts.transports = WEBSOCKET_FIRST)));
+}
+
+/** A draining node paces its closes, so its clients need no delay to spread their return. @param {Socket} socket */
+function reconnectAtOnceAfterDrain(socket) {
+  const manager = socket.io;
+  /** @type {unknown} */ let drainedEngine;
+  socket.on("moim:drain", () => (drainedEngine = manager.engine));
+  manager.on("close", (reason) => {
+    // An app that closes the connection itself needs the delay, in which the node handles its last emits.
+    if (manager.engine !== drainedEngine || reason === "forced close") return;
+    // The manager schedules its first attempt right after this event. Later attempts back off as usual.
+    const delay = manager.reconnectionDelay();
+    manager.reconnectionDelay(0);
+    Promise.resolve().then(() => manager.reconnectionDelay(delay));
+  });
+}
+
+/** Returns `null` if the login has ended, and throws if a retry may succeed. @type {(getToken: GetToken) => Promise<string | null>} */
+async function readToken(getToken) {
+  /** @type {any} */ let result = await getToken();
+  if (result === null || result === undefined || result.status === 401 || result.status === 403) return null;
+  if (result.ok === false) throw new Error(`status ${result.status}`);
+  if (typeof result.text === "function") result = (await result.text()).trim();
+  if (typeof result === "string" && /^[{"]/.test(result)) result = JSON.parse(result);
+  const token = result.token ?? result;
+  if (typeof token !== "string" || !/^(Bearer )?[^\s<]+$/.test(token)) throw new Error("the response is not a token");
+  return token;
+}
+
+/** A second before a JWT expires. Any other token is used only once. @param {string} token */
+function usableUntil(token) {
+  try {
+    return JSON.parse(atob(token.split(".")[1].replace(/-/g, "+").replace(/_/g, "/"))).exp * 1000 - 1000;
+  } catch {
+    return 0;
+  }
+}
+
+/** @type {(socket: Socket, getToken: GetToken) => void} */
+function keepTokenFresh(socket, getToken) {
+  const { auth, io: manager } = socket;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */ let renewalTimer;
+  let token = "";
+  let renewAt = 0;
+  let isTokenReused = false;
+  let failures = 0;
+  let retryAt = 0;
+
+  /** @type {(message: string, reason: string) => void} */
+  function reportConnectError(message, reason) {
+    const error = Object.assign(new Error(message), { data: { reason } });
+    for (const listener of [...socket.listeners("connect_error")]) listener.call(socket, error);
+  }
+
+  /** Replaces the token. Returns false if the connection or the login ends first. */
+  async function fetchToken() {
+    const { engine } = manager;
+    for (;;) {
+      while (engine.readyState === "open" && Date.now() < retryAt) await pause(socket, retryAt - Date.now());
+      if (engine.readyState !== "open") return false;
+      /** @type {string | null | { failure: unknown }} */
+      const result = await new Promise((resolve) => {
+        const timer = setTimeout(resolve, RESPONSE_TIMEOUT_MS, { failure: "timeout" });
+        readToken(getToken)
+          .then(resolve, (failure) => resolve({ failure }))
+          .then(() => clearTimeout(timer));
+      });
+      if (typeof result === "string") failures = 0;
+      else retryAt = Date.now() + backoffMs(failures++);
+      if (engine.readyState !== "open") return false;
+      if (typeof result === "string") {
+        token = result;
+        renewAt = Date.now() + Math.min((usableUntil(token) - Date.now()) * 0.75, RENEWAL_DELAY_MAX_MS);
+        return true;
+      }
+      if (result === null) {
+        socket.disconnect();
+        reportConnectError("unauthorized", "the login has ended");
+        return false;
+      }
+      if (!socket.connected) reportConnectError("no token", String(result.failure));
+    }
+  }
+
+  function scheduleRenewal() {
+    if (!(usableUntil(token) > Date.now())) return;
+    renewalTimer = setTimeout(
+      async () => {
+        if (!(await fetchToken())) return;
+        scheduleRenewal();
+        // If this fails, the chat closes the connection when the old token expires, and the next one uses the new token.
+        if (senders.get(socket)?.user) send(socket, "moim:token", { token }).catch(() => {});
+      },
+      Math.max(renewAt - Date.now(), 500),
+    );
+  }
+
+  socket.auth = async (connect) => {
+    isTokenReused = usableUntil(token) > Date.now();
+    if (!isTokenReused && !(await fetchToken())) return;
+    if (typeof auth === "function") auth((data) => connect({ ...data, token }));
+    else connect({ ...auth, token });
+  };
+  socket.on("connect", () => {
+    isTokenReused = false;
+    scheduleRenewal();
+  });
+  // A reused token may have been revoked, so only the refusal of a new one is final.
+  socket.on("connect_error", () => isTokenReused && !socket.active && socket.connect());
+  manager.on("close", () => {
+    clearTimeout(renewalTimer);
+    // The next `connect()` may be for another user.
+    if (!socket.active) token = "";
+  });
+}
+
+/** @type {(socket: Socket, event: string, payload?: any, options?: { timeout?: number }) => Promise<any>} */
+export async function send(socket, event, payload, { timeout = SEND_TIMEOUT_MS } = {}) {
+  const sender = senders.get(socket);
+  if (!sender) throw new TypeError("send needs a socket from createSocket");
+  if (event === "message" && Object.prototype.toString.call(payload) === "[object Object]") {
+    // A `mid` is no secret. `crypto.randomUUID` is missing on plain HTTP pages.
+    const mid = payload.mid ?? [Date.now(), Math.random(), Math.random()].map((part) => part.toString(36)).join("");
+    payload = { ...payload, mid };
+  }
+  const args = payload === undefined ? [] : [payload];
+  const deadline = Date.now() + timeout;
+  let { user } = sender;
+
+  const result = sender.queue.then(async () => {
+    let error = unavailable("the request timed out before it was sent");
+    for (let refusals = 0, drops = 0; drops < DROPS_MAX && Date.now() < deadline;) {
+      if (!socket.active) throw unavailable("the socket is closed, and will not reconnect");
+      if (!(sender.user ? sender.isReady : socket.connected)) {
+        await pause(socket, deadline - Date.now());
+        continue;
+      }
+      if ((user ??= sender.user) !== sender.user) throw unavailable("the socket has reconnected as another user");
+      const [isLost, ack] = await new Promise((resolve) => {
+        const timed = socket.timeout(Math.min(RESPONSE_TIMEOUT_MS, deadline - Date.now()));
+        timed.emit(event, ...args, (/** @type {unknown[]} */ ...response) => resolve(response));
+      });
+      if (!isLost && ack?.ok !== false) return ack;
+
+      user ??= sender.user;
+      error = isLost ? unavailable("no ack arrived, so the request may have taken effect") : toError(ack.error);
+      // Only the chat is known to tolerate a retry.
+      if (!user || !error.retry || (isLost && !IDEMPOTENT.test(event))) break;
+      if (!socket.connected) drops += 1;
+      else if (!isLost) await pause(socket, Math.min(backoffMs(refusals++), deadline - Date.now()));
+    }
+    throw error;
+  });
+  sender.queue = result.catch(() => {});
+  return result;
+}
