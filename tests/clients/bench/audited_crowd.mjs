@@ -1,7 +1,9 @@
-// Stock clients with the recommended options, who chat in rooms and account for every delivery of every message.
+// Stock clients who chat in rooms and account for every delivery of every message.
+import { io } from "socket.io-client";
+import { createSocket, send } from "../../../src/chat/moim-client.mjs";
 import { Member } from "../harness/stock_crowd.mjs";
 import { PATIENCE, eventually, within } from "../harness/wait.mjs";
-import { RECOMMENDED_OPTIONS, startSending, sum } from "./common.mjs";
+import { RECOMMENDED_OPTIONS, percentile, startSending, sum } from "./common.mjs";
 
 const ROOM_MEMBERS = 20;
 const CHARACTERS = 100;
@@ -9,17 +11,31 @@ const CONCURRENT_CONNECTS = 20;
 /** Time for a delivery that a later message to the same room has overtaken. */
 const LATE_DELIVERY_WAIT = { within: 2000 };
 
+class ModuleMember extends Member {
+  createSocket(url, options) {
+    return createSocket(io, url, options);
+  }
+
+  request(event, payload) {
+    return send(this.socket, event, payload);
+  }
+}
+
 export class AuditedCrowd {
   #members;
   #rooms = new Map();
   /** Each message by its text. `awaited` has the members that have not received it, and `waitMs` its longest wait so far. */
   #messages = new Map();
 
-  constructor(url, count) {
+  /** The clients use the client module if `usesModule`, and else the recommended options and `retries`. */
+  constructor(url, count, { usesModule = false } = {}) {
     const roomCount = Math.ceil(count / ROOM_MEMBERS);
     this.#members = Array.from({ length: count }, (_, nth) => {
       const room = `room-${nth % roomCount}`;
-      const member = new Member(url, room, { ...RECOMMENDED_OPTIONS, auth: { user: `user-${nth}` } });
+      const auth = { user: `user-${nth}` };
+      const member = usesModule
+        ? new ModuleMember(url, room, { auth })
+        : new Member(url, room, { ...RECOMMENDED_OPTIONS, auth });
       this.#rooms.set(room, [...(this.#rooms.get(room) ?? []), member]);
       member.socket.on("message", ({ text }) => {
         const message = this.#messages.get(text);
@@ -66,12 +82,15 @@ export class AuditedCrowd {
     const missed = () => sum(messages.map(({ awaited }) => awaited.size));
     await eventually("all deliveries", () => missed() === 0, LATE_DELIVERY_WAIT).catch(() => {});
     const disconnected = members.filter(({ disconnects }) => disconnects > 0);
+    const gaps = members.flatMap(({ gaps }) => gaps.splice(0));
     return {
       deliveries: sum(messages.map(({ room }) => this.#rooms.get(room).length)),
       missed: missed(),
       duplicates: sum(members.map(({ duplicates }) => duplicates)),
       disconnected: disconnected.length,
       kept: disconnected.filter(({ hasLostSession }) => !hasLostSession).length,
+      medianGapMs: percentile(gaps, 0.5),
+      p99GapMs: percentile(gaps, 0.99),
       longestWaitMs: messages.reduce((longest, { waitMs }) => Math.max(longest, waitMs), 0),
     };
   }

@@ -13,8 +13,6 @@ export const RECOMMENDED_OPTIONS = {
   transports: ["websocket", "polling", "websocket"],
   tryAllTransports: true,
   reconnectionDelay: 50,
-  retries: 10,
-  ackTimeout: 10_000,
 };
 /** Long enough for the snapshots and compactions that follow a large import. */
 const SETTLE_TIMEOUT_MS = 300_000;

@@ -22,7 +22,7 @@ export class Member {
 
   constructor(url, room, options) {
     this.room = room;
-    this.socket = io(url, { forceNew: true, autoConnect: false, retries: 10, ackTimeout: 10_000, ...options });
+    this.socket = this.createSocket(url, { forceNew: true, autoConnect: false, ...options });
     this.socket.on("message", ({ text }) => {
       if (this.received.has(text)) this.duplicates += 1;
       this.received.add(text);
@@ -37,6 +37,10 @@ export class Member {
       this.gaps.push(performance.now() - this.#disconnectedAt);
       this.hasLostSession ||= !this.socket.recovered || this.socket.id !== this.#id;
     });
+  }
+
+  createSocket(url, options) {
+    return io(url, { retries: 10, ackTimeout: 10_000, ...options });
   }
 
   async request(event, payload) {

@@ -35,20 +35,28 @@ test("the deploy section shows that moim misses nothing and keeps every session"
   assert.match(environment, /^moim \d.*; \d{4}-\d\d-\d\d; .*, \d+ cores, \d+ GiB .*Node\.js \d.*Redis \d.*HAProxy \d/);
   assert.equal(heading, "## Rolling restart and crash");
   const [header, , ...rows] = table.split("\n").map((line) => line.slice(2, -2).split(" | "));
-  assert.deepEqual(header, ["60 clients, 100 messages/s", "moim", "Node.js with Redis Streams"]);
+  assert.deepEqual(header, [
+    "60 clients, 100 messages/s",
+    "moim, client module",
+    "moim, plain client",
+    "Node.js with Redis Streams",
+  ]);
   assert.deepEqual(
     rows.map(({ length }) => length),
-    Array(8).fill(3),
+    Array(12).fill(4),
   );
-  const moim = Object.fromEntries(rows);
-  for (const event of ["Rolling restart", "Crash"]) {
-    assert.match(moim[`${event}: missed deliveries`], /^0 of [1-9]/);
-    // The client library may repeat an event that arrives just as its connection drops.
-    assert.match(moim[`${event}: duplicate deliveries`], /^\d+$/);
-    assert.match(moim[`${event}: sessions kept`], /^([1-9]\d*) of \1$/);
-    assert.match(moim[`${event}: longest wait (ms)`], /^[\d,.]+$/);
+  for (const column of [1, 2]) {
+    const moim = Object.fromEntries(rows.map((row) => [row[0], row[column]]));
+    for (const event of ["Rolling restart", "Crash"]) {
+      assert.match(moim[`${event}: missed deliveries`], /^0 of [1-9]/);
+      // The client library may repeat an event that arrives just as its connection drops.
+      assert.match(moim[`${event}: duplicate deliveries`], /^\d+$/);
+      assert.match(moim[`${event}: sessions kept`], /^([1-9]\d*) of \1$/);
+      for (const time of ["median gap", "p99 gap", "longest wait"])
+        assert.match(moim[`${event}: ${time} (ms)`], /^[\d,.]+$/);
+    }
   }
-  const [, , peerSessions] = rows.find(([label]) => label === "Crash: sessions kept");
+  const [, , , peerSessions] = rows.find(([label]) => label === "Crash: sessions kept");
   assert.match(peerSessions, /^0 of [1-9]/, "a killed Node.js server has stored no sessions");
 });
 

@@ -1,7 +1,8 @@
 // Compares what a rolling restart and a crash cost the clients of moim's built-in chat and those of `peer/node_chat.mjs`.
 //
-// Both sides get the same clients, the same load, the same drain window and the same signals. Both run behind the shipped HAProxy
-// file, whose routing by the sid also keeps the peer's polling clients on one server. Each event has new servers and clients.
+// moim is measured twice: with its client module, and with the plain clients that the peer gets. All get the same load, drain
+// window and signals. All run behind the shipped HAProxy file, whose routing by the sid also keeps the peer's polling clients on one
+// server. Each event has new servers and clients.
 import { Cluster } from "../../harness/cluster.mjs";
 import { Haproxy } from "../../harness/haproxy.mjs";
 import { sleep } from "../../harness/wait.mjs";
@@ -34,10 +35,19 @@ const ROWS = {
   "missed deliveries": ({ missed, deliveries }) => `${count(missed)} of ${count(deliveries)}`,
   "duplicate deliveries": ({ duplicates }) => count(duplicates),
   "sessions kept": ({ kept, disconnected }) => `${count(kept)} of ${count(disconnected)}`,
+  "median gap (ms)": ({ medianGapMs }) => figure(medianGapMs),
+  "p99 gap (ms)": ({ p99GapMs }) => figure(p99GapMs),
   "longest wait (ms)": ({ longestWaitMs }) => figure(longestWaitMs),
 };
 
-async function measure(event, { isPeer, clients, rate, drainWindowMs, marginMs }) {
+const SIDES = {
+  "moim, client module": { usesModule: true },
+  "moim, plain client": {},
+  "Node.js with Redis Streams": { isPeer: true },
+};
+
+async function measure(event, side, { clients, rate, drainWindowMs, marginMs }) {
+  const { isPeer, usesModule } = SIDES[side];
   const settings = { ...DEFAULT_DRAIN, "drain.window": `${drainWindowMs}ms` };
   const cluster = await Cluster.start({ settings, start: false });
   let redis;
@@ -51,7 +61,7 @@ async function measure(event, { isPeer, clients, rate, drainWindowMs, marginMs }
     for (const node of cluster.nodes) node.start();
     await cluster.allReady();
     haproxy = await Haproxy.start(cluster, { mode: "offered" });
-    crowd = new AuditedCrowd(haproxy.url, clients);
+    crowd = new AuditedCrowd(haproxy.url, clients, { usesModule });
     await crowd.join();
     // This warms up the servers, and shows whether the load alone causes waits or misses.
     const undisturbed = await crowd.measure(rate, () => sleep(marginMs));
@@ -60,7 +70,7 @@ async function measure(event, { isPeer, clients, rate, drainWindowMs, marginMs }
       await EVENTS[event]({ cluster, haproxy, isPeer });
       await sleep(marginMs);
     });
-    console.error(`${event}, ${isPeer ? "Node.js" : "moim"}: ${JSON.stringify({ undisturbed, figures })}`);
+    console.error(`${event}, ${side}: ${JSON.stringify({ undisturbed, figures })}`);
     return figures;
   } finally {
     crowd?.close();
@@ -77,14 +87,11 @@ export const deploy = {
   programs: ["redis-server", "haproxy"],
   full: { clients: 1000, rate: 100, drainWindowMs: DRAIN_WINDOW_MS, marginMs: 3000, openFiles: 4000 },
   quick: { clients: 60, rate: 100, drainWindowMs: 200, marginMs: 200, openFiles: 1000 },
-  header: ({ clients, rate }) => [
-    `${count(clients)} clients, ${rate} messages/s`,
-    "moim",
-    "Node.js with Redis Streams",
-  ],
+  header: ({ clients, rate }) => [`${count(clients)} clients, ${rate} messages/s`, ...Object.keys(SIDES)],
   async run(sizes, addRow) {
     for (const event of Object.keys(EVENTS)) {
-      const sides = [await measure(event, sizes), await measure(event, { ...sizes, isPeer: true })];
+      const sides = [];
+      for (const side of Object.keys(SIDES)) sides.push(await measure(event, side, sizes));
       for (const [label, cell] of Object.entries(ROWS)) addRow(`${event}: ${label}`, ...sides.map(cell));
     }
   },
