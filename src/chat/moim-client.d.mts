@@ -44,7 +44,7 @@ export interface SendOptions {
  * Sends a request once the socket's earlier ones are settled, and resolves to its ack. Rejects with a `SendError` if the request is
  * refused or times out, or if the socket is closed for good. A `message` gets a `mid` unless it has one.
  *
- * The chat's requests are retried after a lost ack or a retryable refusal. A worker's events are sent only once.
+ * The chat's requests are retried after a lost ack or a retryable refusal. All other events are sent only once.
  */
 export function send<Event extends keyof Requests, Text = string, Fields = unknown>(
   socket: ChatSocket<Text, Fields>,
@@ -54,7 +54,7 @@ export function send<Event extends keyof Requests, Text = string, Fields = unkno
 ): Promise<{ ok: true } & Requests<Text, Fields>[Event][1]>;
 export function send(socket: ChatSocket<any, any>, event: "rooms"): Promise<{ ok: true; rooms: string[] }>;
 export function send(socket: ChatSocket<any, any>, event: "blocks"): Promise<{ ok: true; users: string[] }>;
-/** An event that a worker or a Rust handler takes. */
+/** An event for a worker, a backend or a Rust handler. */
 export function send<S extends Socket<any, any>, Event extends string>(
   socket: S,
   event: S extends Socket<any, infer Emits> ? Exclude<Event, ChatRequestIn<keyof Emits>> : never,

@@ -13,7 +13,8 @@ const SEND_TIMEOUT_MS = 60_000;
 const DROPS_MAX = 5;
 const RENEWAL_DELAY_MAX_MS = 86_400_000;
 /** The chat's requests. Repeating one has no further effect. */
-const IDEMPOTENT = /^(message|edit|delete|react|read|receipts|reactions|join|leave|history|rooms|users|blocks?)$/;
+const IDEMPOTENT =
+  /^(message|edit|delete|react(ions)?|read|receipts|join|leave|history|rooms|users|blocks?|moim:token)$/;
 
 /** `user` is set only in the chat's namespaces. @type {WeakMap<Socket, { queue: Promise<unknown>, user?: string, isReady?: boolean }>} */
 const senders = new WeakMap();
@@ -47,10 +48,11 @@ export function createSocket(io, url, { token, ...options } = {}) {
 
   const sender = { queue: Promise.resolve(), isReady: false };
   senders.set(socket, sender);
-  socket.on("disconnect", () => (sender.isReady = false));
-  socket.on("ready", (ready) => {
-    // A worker may have a `ready` event of its own.
-    if (ready?.sid === socket.id && "recovered" in ready) Object.assign(sender, { user: ready.user, isReady: true });
+  socket.io.on("close", () => (sender.isReady = false));
+  // An app's `socket.off("ready")` does not remove a catch-all listener. A worker may have a `ready` event of its own.
+  socket.onAny((event, ready) => {
+    if (event === "ready" && ready?.sid === socket.id && "recovered" in ready)
+      Object.assign(sender, { user: ready.user, isReady: true });
   });
   return socket;
 }
@@ -65,7 +67,7 @@ function pollAfterTimeout({ io: manager }) {
 function reconnectAtOnceAfterDrain(socket) {
   const manager = socket.io;
   /** @type {unknown} */ let drainedEngine;
-  socket.on("moim:drain", () => (drainedEngine = manager.engine));
+  socket.onAny((event) => event === "moim:drain" && (drainedEngine = manager.engine));
   manager.on("close", (reason) => {
     // An app that closes the connection itself needs the delay, in which the node handles its last emits.
     if (manager.engine !== drainedEngine || reason === "forced close") return;
@@ -116,6 +118,7 @@ function keepTokenFresh(socket, getToken) {
   /** Replaces the token. Returns false if the connection or the login ends first. */
   async function fetchToken() {
     const { engine } = manager;
+    isTokenReused = false;
     for (;;) {
       while (engine.readyState === "open" && Date.now() < retryAt) await pause(socket, retryAt - Date.now());
       if (engine.readyState !== "open") return false;
@@ -144,28 +147,25 @@ function keepTokenFresh(socket, getToken) {
   }
 
   function scheduleRenewal() {
-    if (!(usableUntil(token) > Date.now())) return;
-    renewalTimer = setTimeout(
-      async () => {
-        if (!(await fetchToken())) return;
-        scheduleRenewal();
-        // If this fails, the chat closes the connection when the old token expires, and the next one uses the new token.
-        if (senders.get(socket)?.user) send(socket, "moim:token", { token }).catch(() => {});
-      },
-      Math.max(renewAt - Date.now(), 500),
-    );
+    if (usableUntil(token) > Date.now()) renewalTimer = setTimeout(renew, Math.max(renewAt - Date.now(), 500));
+  }
+
+  async function renew() {
+    if (!(await fetchToken())) return;
+    scheduleRenewal();
+    // If this fails, the chat closes the connection when the old token expires, and the next one uses the new token.
+    if (senders.get(socket)?.user) send(socket, "moim:token", { token }).catch(() => {});
   }
 
   socket.auth = async (connect) => {
     isTokenReused = usableUntil(token) > Date.now();
     if (!isTokenReused && !(await fetchToken())) return;
+    scheduleRenewal();
     if (typeof auth === "function") auth((data) => connect({ ...data, token }));
     else connect({ ...auth, token });
   };
-  socket.on("connect", () => {
-    isTokenReused = false;
-    scheduleRenewal();
-  });
+  // An app may send a token with other rights itself, which a reconnect must not undo.
+  socket.onAnyOutgoing((event, payload) => event === "moim:token" && (token = payload?.token));
   // A reused token may have been revoked, so only the refusal of a new one is final.
   socket.on("connect_error", () => isTokenReused && !socket.active && socket.connect());
   manager.on("close", () => {
@@ -205,8 +205,8 @@ export async function send(socket, event, payload, { timeout = SEND_TIMEOUT_MS }
 
       user ??= sender.user;
       error = isLost ? unavailable("no ack arrived, so the request may have taken effect") : toError(ack.error);
-      // Only the chat is known to tolerate a retry.
-      if (!user || !error.retry || (isLost && !IDEMPOTENT.test(event))) break;
+      // A worker, a backend or a Rust handler may have acted on the event, and may not tolerate a duplicate.
+      if (!error.retry || !user || !IDEMPOTENT.test(event)) break;
       if (!socket.connected) drops += 1;
       else if (!isLost) await pause(socket, Math.min(backoffMs(refusals++), deadline - Date.now()));
     }

@@ -90,3 +90,46 @@ impl RefusalHolds {
         hold.filter(|_| !self.capacity.is_nearly_full())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+    use http::HeaderMap;
+
+    use super::*;
+    use crate::{
+        client::{Transports, refusal_backoff::ClientKey},
+        limits::limit_hits::LimitHits,
+    };
+
+    /// Returns the holds of a node, and the refusal of a client that it has refused before.
+    fn after_first_refusal() -> (RefusalHolds, TemporaryRefusal) {
+        let holds = RefusalHolds::new(ConnectionCapacity::new(10, LimitHits::default()));
+        let client = ClientKey::new([127, 0, 0, 1].into(), &HeaderMap::new(), "/", "");
+        let refusal = TemporaryRefusal { client, other_node_may_serve: false, is_interruptible: true };
+        assert_eq!(holds.next_hold(refusal), None);
+        (holds, refusal)
+    }
+
+    #[tokio::test]
+    async fn handshake_is_held_only_while_its_cause_lasts() {
+        let (holds, refusal) = after_first_refusal();
+        assert_eq!(holds.hold_handshake(refusal, || true).now_or_never(), None);
+        assert_eq!(holds.hold_handshake(refusal, || false).now_or_never(), Some(()));
+    }
+
+    #[tokio::test]
+    async fn held_connect_is_counted_until_it_is_released_or_its_client_leaves() {
+        let (holds, refusal) = after_first_refusal();
+        let transport = Transports::default().open_for_test();
+        let ends: [&dyn Fn(); 2] = [&|| holds.release_connects(), &|| transport.cut()];
+        for end in ends {
+            let mut hold = pin!(holds.hold_connect(refusal, &transport, Instant::now()));
+            assert_eq!((hold.as_mut().now_or_never(), holds.held_connects()), (None, 1));
+            end();
+            assert_eq!((hold.now_or_never(), holds.held_connects()), (Some(()), 0));
+        }
+    }
+}

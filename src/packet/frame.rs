@@ -197,6 +197,21 @@ fn header_and_frame_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn only_a_whole_masked_text_frame_is_read() {
+        // The example of RFC 6455, section 5.7.
+        let hello = [0x81, 0x85, 0x37, 0xfa, 0x21, 0x3d, 0x7f, 0x9f, 0x4d, 0x51, 0x58];
+        assert_eq!(read_masked_text_frame(&mut &hello[..]).await.unwrap(), b"Hello");
+        let long = masked_text_frame(&[b'x'; 300]);
+        assert_eq!(read_masked_text_frame(&mut &long[..]).await.unwrap(), [b'x'; 300]);
+        for length in 0..long.len() {
+            assert_eq!(read_masked_text_frame(&mut &long[..length]).await, None);
+        }
+        for other in [&text_frame(b"Hello world")[..], &[0x88, 0x80, 0, 0, 0, 0], &[0x81, 0xff, 0, 0, 0, 0, 0, 0]] {
+            assert_eq!(read_masked_text_frame(&mut &*other).await, None);
+        }
+    }
+
     #[test]
     fn a_clients_frame_is_unmasked() {
         let frame = [0x81, 0x82, 1, 2, 3, 4, b'h' ^ 1, b'i' ^ 2];

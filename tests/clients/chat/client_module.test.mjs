@@ -6,6 +6,7 @@ import { createSocket, send } from "../../../src/chat/moim-client.mjs";
 import { adminOf, moim } from "../harness/cli.mjs";
 import { withCluster } from "../harness/cluster.mjs";
 import { Proxy, firstBytes } from "../harness/proxy.mjs";
+import { ALLOW, withBackend } from "../harness/signed_backend.mjs";
 import { TokenRoute } from "../harness/token_route.mjs";
 import { eventually } from "../harness/wait.mjs";
 import { withWorkers } from "../workers/support/harness.mjs";
@@ -111,6 +112,15 @@ test(
       assert.deepEqual([client.readies[2].user, client.readies[2].rooms], ["cy", []]);
     });
 
+    await step("a token that the app sends itself is used for later reconnects", async () => {
+      const client = logIn("hal", { token: () => route.tokenOf("hal", { rooms: [] }) });
+      await assert.rejects(send(client.socket, "join", "lobby"), { code: "forbidden" });
+      await send(client.socket, "moim:token", { token: route.tokenOf("hal") });
+      for (const event of ["connect", "ready", "disconnect"]) client.socket.off(event);
+      client.socket.io.engine.close();
+      await send(client.socket, "join", "lobby");
+    });
+
     await step("a failing route is retried with backoff", async () => {
       const failures = [
         [502, ""],
@@ -189,15 +199,6 @@ test(
       assert.deepEqual(await send(socket, "rooms"), { ok: true, rooms: ["lobby"] });
     });
 
-    await step("an event that is not the chat's is not repeated", async () => {
-      proxy.link().drop("down");
-      const sent = new Promise((resolve) => socket.onAnyOutgoing(resolve));
-      const result = send(socket, "transfer", { amount: 1 });
-      await sent;
-      proxy.link().heal();
-      await assert.rejects(result, /no ack arrived/);
-    });
-
     await step("a request rejects at its timeout, or when the socket is closed, and is not sent later", async () => {
       proxy.link().cut();
       await eventually("the connection is lost", () => !socket.connected);
@@ -214,22 +215,25 @@ test(
 );
 
 test(
-  "a retryable refusal is retried before any later request",
-  withCluster({ nodes: 1, settings: { "limits.events": 5 } }, async ({ cluster, cleanup }) => {
-    const [node] = cluster.nodes;
-    const { socket } = connect(cleanup, node.url, { auth: { user: "ada" } });
-    const codes = new Set();
-    socket.io.on("packet", ({ data }) => codes.add(data?.at?.(-1)?.error?.code));
-    await send(socket, "join", "lobby");
-    const texts = [];
-    while (!codes.has("rate_limited")) {
-      const batch = Array.from({ length: 5 }, (_, nth) => `line ${texts.length + nth}`);
-      texts.push(...batch);
-      await Promise.all(batch.map((text) => send(socket, "message", { room: "lobby", text })));
-      assert.ok(texts.length < 500, "the limit is reached");
-    }
-    assert.deepEqual(await storedTexts(cluster), texts);
-  }),
+  "after a retryable refusal, a message is repeated before any later one, and a backend's event is not",
+  withBackend(
+    { nodes: 1, settings: { "backend.check": "message", "backend.forward": "pay" } },
+    async ({ cluster, backend, cleanup }) => {
+      const { socket } = connect(cleanup, cluster.nodes[0].url, { auth: { user: "ada" } });
+      const emitted = [];
+      socket.onAnyOutgoing((event, payload) => emitted.push(payload.text ?? event));
+      await send(socket, "join", "lobby");
+      const failure = [503, {}];
+      const responses = [failure, failure];
+      backend.check = () => responses.shift() ?? ALLOW;
+      await Promise.all(["one", "two"].map((text) => send(socket, "message", { room: "lobby", text })));
+      assert.deepEqual(await storedTexts(cluster), ["one", "two"]);
+
+      backend.forward = () => failure;
+      await assert.rejects(send(socket, "pay", { amount: 1 }), { code: "unavailable", retry: true });
+      assert.deepEqual(emitted, ["join", "one", "one", "one", "two", "pay"]);
+    },
+  ),
 );
 
 test(

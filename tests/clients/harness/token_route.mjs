@@ -37,8 +37,13 @@ export class TokenRoute {
     writeFileSync(this.keyFile, this.key, { mode: 0o600 });
   }
 
-  tokenOf(user) {
-    return token(this.key, { sub: user, rooms: ["*"], exp: Math.ceil(Date.now() / 1000) + this.lifetimeSeconds });
+  tokenOf(user, claims) {
+    return token(this.key, {
+      sub: user,
+      rooms: ["*"],
+      exp: Math.ceil(Date.now() / 1000) + this.lifetimeSeconds,
+      ...claims,
+    });
   }
 
   fetch(user) {
