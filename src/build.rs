@@ -8,9 +8,9 @@ use std::{collections::BTreeMap, env, fs, io, path::Path, process::Command};
 
 const NPM_PACKAGE_DIRECTORY: &str = "src/workers/npm";
 const NPM_EXCLUDED_NAMES: [&str; 2] = ["jsconfig.json", "node_modules"];
-/// Files from elsewhere in the repository, which go into the package's top directory.
-const NPM_EXTRA_FILES: [&str; 5] =
-    ["LICENSE-APACHE", "LICENSE-MIT", "src/chat/moim-client.mjs", "src/chat/moim-client.d.mts", "src/chat/moim.d.ts"];
+const LICENSE_FILES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
+/// These go from `src/chat/` into the package's `esm/`, where TypeScript takes `moim.d.ts` for an ES module.
+const CLIENT_MODULE_FILES: [&str; 3] = ["moim-client.mjs", "moim-client.d.mts", "moim.d.ts"];
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=src/build.rs");
@@ -27,8 +27,8 @@ fn main() -> io::Result<()> {
 /// Writes the expression that `src/cli/npm_package.rs` includes.
 fn write_npm_file_list() -> io::Result<()> {
     println!("cargo::rerun-if-changed={NPM_PACKAGE_DIRECTORY}");
-    let file_name = |source: &str| source.rsplit('/').next().unwrap_or(source).to_owned();
-    let mut files = BTreeMap::from(NPM_EXTRA_FILES.map(|source| (file_name(source), source.to_owned())));
+    let mut files = BTreeMap::from(LICENSE_FILES.map(|name| (name.to_owned(), name.to_owned())));
+    files.extend(CLIENT_MODULE_FILES.map(|name| (format!("esm/{name}"), format!("src/chat/{name}"))));
     find_npm_files("", &mut files)?;
     let row = |(path, source)| {
         format!(r#"({path:?}, include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/", {source:?}))),"#)

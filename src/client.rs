@@ -13,6 +13,7 @@
 //! | `refusal_holds`, `refusal_backoff` | slows down clients that are refused again and again |
 //! | [`transport`] | one record for each Engine.IO session, and the connections that carry it |
 //! | `admission` | admission control: how many handshakes may be in progress |
+//! | `credentials` | recognises a returning client that names no session |
 //! | `gzip` | compresses poll responses |
 //! | `library_quirks` | how to disconnect or reject each client library so that it reconnects |
 //! | `request`, [`polling_id`] | classifies Engine.IO requests; polling session ids, which name their node |
@@ -24,6 +25,7 @@ pub mod accept;
 pub mod address;
 pub(crate) mod address_limit;
 pub(crate) mod admission;
+pub(crate) mod credentials;
 pub mod engineio;
 pub(crate) mod gzip;
 mod library_quirks;

@@ -19,7 +19,6 @@
 //! | `clients` | lists this node's clients and their seats |
 //! | `namespace_registration`, `connect_rate` | assigns namespaces to owners; rate-limits CONNECTs |
 //! | `connect_error`, `refusals` | refuses CONNECTs; delays refusals during a deploy |
-//! | `credentials` | recognises a returning client that has no session |
 //! | `lost_sessions`, `transport_loss_cause` | reports lost or closed sessions; determines when and why one was lost |
 //! | `effect_consumer`, `backpressure` | connects the player to workers; bounds its wait for full seats |
 //! | `resume_barrier`, `random_ids`, `pid_hashes` | batches the commits of inherited sessions; sids and secrets |
@@ -46,7 +45,6 @@ pub mod clients;
 pub mod connect;
 pub mod connect_error;
 pub mod connect_rate;
-pub mod credentials;
 pub mod effect_consumer;
 pub mod graceful_close;
 pub mod inherited_seats;

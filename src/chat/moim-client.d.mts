@@ -33,6 +33,8 @@ export function createSocket<S = ChatSocket>(io: Io, url: string | undefined, op
 export interface SendError extends Error {
   code: ErrorCode;
   retry: boolean;
+  /** The ack with `ok: false`, if there was one. A worker's ack may have no `code` or `retry`. */
+  ack?: unknown;
 }
 
 export interface SendOptions {
@@ -41,10 +43,11 @@ export interface SendOptions {
 }
 
 /**
- * Sends a request once the socket's earlier ones are settled, and resolves to its ack. Rejects with a `SendError` if the request is
- * refused or times out, or if the socket is closed for good. A `message` gets a `mid` unless it has one.
+ * Sends a request after the socket's earlier ones, and resolves to its ack. Rejects with a `SendError` if the request is refused or
+ * times out, or if the socket is closed for good.
  *
- * The chat's requests are retried after a lost ack or a retryable refusal. All other events are sent only once.
+ * The chat's requests are retried after a lost ack or a retryable refusal, and a `message` gets a `mid` unless it has one. All other
+ * events are sent unchanged, and only once.
  */
 export function send<Event extends keyof Requests, Text = string, Fields = unknown>(
   socket: ChatSocket<Text, Fields>,

@@ -3,26 +3,34 @@
 
 /** @import { Socket } from "socket.io-client" */
 /** @import { GetToken, Options } from "./moim-client.mjs" */
+/** @typedef {{ queue: Promise<void>, connectedAt: number, isChat?: boolean, isReady?: boolean, user?: string }} Sender */
 
 /** The second "websocket" lets a client that has fallen back to polling upgrade again. */
-const WEBSOCKET_FIRST = ["websocket", "polling", "websocket"];
+const WEBSOCKET_FIRST = { transports: ["websocket", "polling", "websocket"], tryAllTransports: true };
 const RESPONSE_TIMEOUT_MS = 10_000;
 /** Well within `mid.window`, so that the server recognises every retry. */
 const SEND_TIMEOUT_MS = 60_000;
 /** Number of lost connections after which the request that was in flight each time counts as their cause. */
 const DROPS_MAX = 5;
+/** The chat sends `ready` right after a connect. A namespace that has not done so in this time is a worker's. */
+const READY_TIMEOUT_MS = 1000;
 const RENEWAL_DELAY_MAX_MS = 86_400_000;
 /** The chat's requests. Repeating one has no further effect. */
 const IDEMPOTENT =
   /^(message|edit|delete|react(ions)?|read|receipts|join|leave|history|rooms|users|blocks?|moim:token)$/;
 
-/** `user` is set only in the chat's namespaces. @type {WeakMap<Socket, { queue: Promise<unknown>, user?: string, isReady?: boolean }>} */
+/** @type {WeakMap<Socket, Sender>} */
 const senders = new WeakMap();
 
 const backoffMs = (failures = 0) => Math.min(500 * 2 ** failures, 4000) * (0.75 + Math.random() / 2);
-const toError = (/** @type {any} */ error) =>
-  Object.assign(new Error(error?.message ?? error), { code: error?.code, retry: error?.retry });
-const unavailable = (message = "") => toError({ code: "unavailable", message, retry: true });
+const unavailable = (message = "") => Object.assign(new Error(message), { code: "unavailable", retry: true });
+
+/** @type {<T>(promise: Promise<T>, ms: number) => Promise<T>} */
+const withTimeout = (promise, ms) =>
+  new Promise((resolve, reject) => {
+    const timer = setTimeout(() => reject(unavailable("the request timed out")), ms);
+    promise.then(resolve, reject).then(() => clearTimeout(timer));
+  });
 
 /** Waits for this time, or until the connection's state changes. @type {(socket: Socket, ms: number) => Promise<void>} */
 const pause = (socket, ms) =>
@@ -39,28 +47,41 @@ const pause = (socket, ms) =>
 /** @type {(io: (url: any, options: object) => Socket, url?: string | Options, options?: Options) => Socket} */
 export function createSocket(io, url, { token, ...options } = {}) {
   if (typeof url === "object") return createSocket(io, undefined, url);
-  const defaults = { transports: WEBSOCKET_FIRST, tryAllTransports: true, reconnectionDelay: 50 };
   // The manager's settings change below, so no other socket may share it.
-  const socket = io(url, { ...defaults, ...options, forceNew: true });
+  const socket = io(url, { ...WEBSOCKET_FIRST, reconnectionDelay: 50, ...options, forceNew: true });
   if (!options.transports) pollAfterTimeout(socket);
   reconnectAtOnceAfterDrain(socket);
   if (token !== undefined) keepTokenFresh(socket, typeof token === "function" ? token : () => token);
 
-  const sender = { queue: Promise.resolve(), isReady: false };
+  /** @type {Sender} */ const sender = { queue: Promise.resolve(), connectedAt: 0 };
   senders.set(socket, sender);
-  socket.io.on("close", () => (sender.isReady = false));
+  socket.on("connect", () => (sender.connectedAt = Date.now()));
+  socket.io.on("close", () => Object.assign(sender, { isReady: false, user: socket.active ? sender.user : undefined }));
   // An app's `socket.off("ready")` does not remove a catch-all listener. A worker may have a `ready` event of its own.
   socket.onAny((event, ready) => {
     if (event === "ready" && ready?.sid === socket.id && "recovered" in ready)
-      Object.assign(sender, { user: ready.user, isReady: true });
+      Object.assign(sender, { isChat: true, isReady: true, user: ready.user });
   });
   return socket;
 }
 
 /** `tryAllTransports` does not cover a WebSocket whose frames a proxy holds back. @param {Socket} socket */
 function pollAfterTimeout({ io: manager }) {
-  manager.on("error", ({ message }) => message === "timeout" && (manager.opts.transports = ["polling", "websocket"]));
-  manager.on("open", () => manager.engine.once("upgrade", () => (manager.opts.transports = WEBSOCKET_FIRST)));
+  let hasTimedOut = false;
+  const startWithWebSocket = () => {
+    hasTimedOut = false;
+    Object.assign(manager.opts, WEBSOCKET_FIRST);
+  };
+  manager.on("error", ({ message }) => {
+    hasTimedOut ||= message === "timeout";
+    if (hasTimedOut) manager.opts.transports = ["polling", "websocket"];
+  });
+  manager.on("open", () => {
+    if (manager.engine.transport.name === "websocket") return startWithWebSocket();
+    // Polling works here, so a later failure must not lead back to the WebSocket that hangs.
+    if (hasTimedOut) manager.opts.tryAllTransports = false;
+    manager.engine.once("upgrade", startWithWebSocket);
+  });
 }
 
 /** A draining node paces its closes, so its clients need no delay to spread their return. @param {Socket} socket */
@@ -122,13 +143,7 @@ function keepTokenFresh(socket, getToken) {
     for (;;) {
       while (engine.readyState === "open" && Date.now() < retryAt) await pause(socket, retryAt - Date.now());
       if (engine.readyState !== "open") return false;
-      /** @type {string | null | { failure: unknown }} */
-      const result = await new Promise((resolve) => {
-        const timer = setTimeout(resolve, RESPONSE_TIMEOUT_MS, { failure: "timeout" });
-        readToken(getToken)
-          .then(resolve, (failure) => resolve({ failure }))
-          .then(() => clearTimeout(timer));
-      });
+      const result = await withTimeout(readToken(getToken), RESPONSE_TIMEOUT_MS).catch((failure) => ({ failure }));
       if (typeof result === "string") failures = 0;
       else retryAt = Date.now() + backoffMs(failures++);
       if (engine.readyState !== "open") return false;
@@ -154,7 +169,7 @@ function keepTokenFresh(socket, getToken) {
     if (!(await fetchToken())) return;
     scheduleRenewal();
     // If this fails, the chat closes the connection when the old token expires, and the next one uses the new token.
-    if (senders.get(socket)?.user) send(socket, "moim:token", { token }).catch(() => {});
+    if (senders.get(socket)?.isChat) send(socket, "moim:token", { token }).catch(() => {});
   }
 
   socket.auth = async (connect) => {
@@ -179,39 +194,53 @@ function keepTokenFresh(socket, getToken) {
 export async function send(socket, event, payload, { timeout = SEND_TIMEOUT_MS } = {}) {
   const sender = senders.get(socket);
   if (!sender) throw new TypeError("send needs a socket from createSocket");
-  if (event === "message" && Object.prototype.toString.call(payload) === "[object Object]") {
-    // A `mid` is no secret. `crypto.randomUUID` is missing on plain HTTP pages.
-    const mid = payload.mid ?? [Date.now(), Math.random(), Math.random()].map((part) => part.toString(36)).join("");
-    payload = { ...payload, mid };
-  }
-  const args = payload === undefined ? [] : [payload];
+  if (payload?.constructor === Object) payload = { ...payload };
+  const needsMid = event === "message" && typeof payload === "object" && !payload?.mid;
+  // A `mid` is no secret. `crypto.randomUUID` is missing on plain HTTP pages.
+  const mid = [Date.now(), Math.random(), Math.random()].map((part) => part.toString(36)).join("");
   const deadline = Date.now() + timeout;
+  const timeLeft = (limit = Infinity) => Math.min(limit, deadline - Date.now());
   let { user } = sender;
 
-  const result = sender.queue.then(async () => {
-    let error = unavailable("the request timed out before it was sent");
-    for (let refusals = 0, drops = 0; drops < DROPS_MAX && Date.now() < deadline;) {
+  const earlier = sender.queue;
+  let startNext = () => {};
+  sender.queue = new Promise((resolve) => (startNext = () => resolve(earlier)));
+  try {
+    await withTimeout(earlier, timeout);
+    let error = unavailable("the request timed out");
+    for (let refusals = 0, drops = 0; drops < DROPS_MAX && timeLeft() > 0;) {
       if (!socket.active) throw unavailable("the socket is closed, and will not reconnect");
-      if (!(sender.user ? sender.isReady : socket.connected)) {
-        await pause(socket, deadline - Date.now());
+      const readyDueIn = sender.isChat ? 0 : sender.connectedAt + READY_TIMEOUT_MS - Date.now();
+      const isConnected = sender.isChat ? sender.isReady : socket.connected;
+      // Only the chat's messages get a `mid`, so a message waits until the kind of namespace is known.
+      if (!isConnected || (needsMid && readyDueIn > 0)) {
+        await pause(socket, timeLeft(isConnected ? readyDueIn : Infinity));
         continue;
       }
       if ((user ??= sender.user) !== sender.user) throw unavailable("the socket has reconnected as another user");
+
+      // A worker, a backend or a Rust handler may have acted on an event although it failed.
+      const mayRepeat = IDEMPOTENT.test(event) && (sender.isChat || readyDueIn > 0);
+      // The connection keeps the order of requests that are sent only once.
+      if (!mayRepeat) startNext();
+      const args = payload === undefined ? [] : [needsMid && sender.isChat ? { ...payload, mid } : payload];
       const [isLost, ack] = await new Promise((resolve) => {
-        const timed = socket.timeout(Math.min(RESPONSE_TIMEOUT_MS, deadline - Date.now()));
+        const timed = socket.timeout(timeLeft(mayRepeat ? RESPONSE_TIMEOUT_MS : Infinity));
         timed.emit(event, ...args, (/** @type {unknown[]} */ ...response) => resolve(response));
       });
       if (!isLost && ack?.ok !== false) return ack;
 
       user ??= sender.user;
-      error = isLost ? unavailable("no ack arrived, so the request may have taken effect") : toError(ack.error);
-      // A worker, a backend or a Rust handler may have acted on the event, and may not tolerate a duplicate.
-      if (!error.retry || !user || !IDEMPOTENT.test(event)) break;
+      const { message = "the request was refused", code, retry } = ack?.error ?? {};
+      error = isLost
+        ? unavailable("no ack arrived, so the request may have taken effect")
+        : Object.assign(new Error(message), { code, retry, ack });
+      if (!error.retry || !mayRepeat || !sender.isChat) break;
       if (!socket.connected) drops += 1;
-      else if (!isLost) await pause(socket, Math.min(backoffMs(refusals++), deadline - Date.now()));
+      else if (!isLost) await pause(socket, timeLeft(backoffMs(refusals++)));
     }
     throw error;
-  });
-  sender.queue = result.catch(() => {});
-  return result;
+  } finally {
+    startNext();
+  }
 }

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | the first | no time |
 //! | the second | 2 s |
-//! | each later one | 2.5 s, or 5 s if the hold ends with its cause |
+//! | each later one | 2.5 s, or 5 s while the node is not ready |
 //!
 //! These holds allow no more attempts than Socket.IO's default delays do. While another node may serve the client, it
 //! is not held for the first 15 s, because its next attempt may reach that node.
@@ -19,16 +19,17 @@ use std::{
     time::Duration,
 };
 
-use http::{HeaderMap, header::COOKIE};
+use http::HeaderMap;
 use tokio::time::Instant;
 
+use super::credentials;
 use crate::{json::RawJsonObject, limits::address_quota::ip_to_quota_network};
 
 const SECOND_HOLD: Duration = Duration::from_secs(2);
 /// With the jitter and a default client's own delay, the client is back within 5 s of the cause's end.
 const HOLD_MAX: Duration = Duration::from_millis(2500);
 /// Socket.IO's default `reconnectionDelayMax`.
-const INTERRUPTIBLE_HOLD_MAX: Duration = Duration::from_secs(5);
+const UNREADY_HOLD_MAX: Duration = Duration::from_secs(5);
 /// The width of the range around each hold.
 const JITTER: Duration = Duration::from_secs(1);
 /// A client that has reached no other node in this time is unlikely to reach one.
@@ -38,7 +39,8 @@ const SERIES_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const SERIES_MAX: usize = 100_000;
 
 /// A client whose `auth` changes with each attempt looks like many clients. An address therefore counts as one client
-/// once it has had this many first refusals, and they have continued for longer than a burst.
+/// once it has had this many first refusals, and they have continued for longer than a burst. A node that is not ready
+/// does not apply this rule: it may be cut off, and would delay a balancer's clients on their way to the other nodes.
 const FIRST_REFUSALS_PER_ADDRESS: u32 = 8;
 const BURST_DURATION: Duration = Duration::from_millis(500);
 
@@ -57,7 +59,11 @@ impl ClientKey {
             return Self { client: hash(pid), address: None };
         }
         let network = ip_to_quota_network(address);
-        Self { client: hash((network, headers.get(COOKIE), ns, auth)), address: Some(hash(network)) }
+        Self {
+            client: hash((network, ns, credentials::stable_parts(auth, headers))),
+            // The header tells the clients of a balancer apart, even if it is not among the trusted proxies.
+            address: Some(hash((network, headers.get("x-forwarded-for")))),
+        }
     }
 }
 
@@ -71,8 +77,8 @@ fn hash(value: impl Hash) -> u64 {
 pub struct TemporaryRefusal {
     pub client: ClientKey,
     pub other_node_may_serve: bool,
-    /// True if the node notices when the cause is gone, and ends the hold then.
-    pub is_interruptible: bool,
+    /// True if the cause is that the node is not ready. It then notices when the cause is gone, and ends the hold.
+    pub is_node_unready: bool,
 }
 
 /// The recent refusals of one client or address.
@@ -93,6 +99,7 @@ impl RefusalBackoff {
     pub fn next_hold(&mut self, refusal: TemporaryRefusal, now: Instant, random: f64) -> Option<Duration> {
         let mut series = self.record(refusal.client.client, now);
         if series.refusals == 1
+            && !refusal.is_node_unready
             && let Some(address) = refusal.client.address
         {
             let shared = self.record(address, now);
@@ -106,7 +113,7 @@ impl RefusalBackoff {
         let hold = match series.refusals {
             1 => return None,
             2 => SECOND_HOLD,
-            _ if refusal.is_interruptible => INTERRUPTIBLE_HOLD_MAX,
+            _ if refusal.is_node_unready => UNREADY_HOLD_MAX,
             _ => HOLD_MAX,
         };
         Some(hold - JITTER / 2 + JITTER.mul_f64(random))
@@ -136,7 +143,7 @@ mod tests {
 
     fn refusal_of(auth: &str) -> TemporaryRefusal {
         let client = ClientKey::new([203, 0, 113, 7].into(), &HeaderMap::new(), "/", auth);
-        TemporaryRefusal { client, other_node_may_serve: false, is_interruptible: false }
+        TemporaryRefusal { client, other_node_may_serve: false, is_node_unready: false }
     }
 
     /// Counts the attempts that a client makes in this time. `refusal` gets the number of earlier attempts.
@@ -159,7 +166,7 @@ mod tests {
         // After an OPEN packet, a default client retries once a second.
         assert_eq!(attempts_within(15, |_| ada), 8);
         // After status 503, it retries at 1, 3, 7, 12, 17 s and so on.
-        let unready = TemporaryRefusal { is_interruptible: true, ..ada };
+        let unready = TemporaryRefusal { is_node_unready: true, ..ada };
         assert_eq!(attempts_within(15, |_| unready), 5);
         assert_eq!(attempts_within(60, |_| unready), 14);
     }
@@ -180,6 +187,16 @@ mod tests {
         for nth in 0..1000 {
             let now = began + RECONNECTION_DELAY * nth;
             assert_eq!(backoff.next_hold(refusal_of(&format!(r#"{{"pid":"{nth}"}}"#)), now, 0.5), None);
+        }
+    }
+
+    #[test]
+    fn unready_node_holds_no_first_refusal() {
+        let mut backoff = RefusalBackoff::default();
+        let began = Instant::now();
+        for nth in 0..1000 {
+            let refusal = TemporaryRefusal { is_node_unready: true, ..refusal_of(&format!(r#"{{"user":{nth}}}"#)) };
+            assert_eq!(backoff.next_hold(refusal, began + RECONNECTION_DELAY * nth, 0.5), None);
         }
     }
 

@@ -108,7 +108,7 @@ mod tests {
     fn after_first_refusal() -> (RefusalHolds, TemporaryRefusal) {
         let holds = RefusalHolds::new(ConnectionCapacity::new(10, LimitHits::default()));
         let client = ClientKey::new([127, 0, 0, 1].into(), &HeaderMap::new(), "/", "");
-        let refusal = TemporaryRefusal { client, other_node_may_serve: false, is_interruptible: true };
+        let refusal = TemporaryRefusal { client, other_node_may_serve: false, is_node_unready: true };
         assert_eq!(holds.next_hold(refusal), None);
         (holds, refusal)
     }

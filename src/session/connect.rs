@@ -13,13 +13,12 @@ use tokio::time::Instant;
 use super::{
     Sessions,
     connect_error::{ConnectRefusal, TransientFailure},
-    credentials,
     inherited_seats::{InheritedSeats, PendingInheritedSeat, SeatRecord},
     resume::AttachedSeat,
 };
 use crate::{
     client::{
-        Transport,
+        Transport, credentials,
         refusal_backoff::{ClientKey, TemporaryRefusal},
     },
     deploy::evidence::Fingerprint,
@@ -94,7 +93,7 @@ impl Sessions {
         let refusal = TemporaryRefusal {
             client: connect.client,
             other_node_may_serve: self.told_to_stop.is_cancelled() || self.refusal_delay.old_node_may_admit(),
-            is_interruptible: false,
+            is_node_unready: false,
         };
         // Boxed, because otherwise every task would reserve memory for this future.
         Box::pin(self.refusal_holds.hold_connect(refusal, &connect.transport, connect.began)).await;
@@ -150,8 +149,8 @@ pub(super) async fn run_connect_middleware(
 ) -> Result<(), ConnectRefusal> {
     let transport = service::transport_of_socket(&socket).ok_or(ConnectRefusal::Cut)?;
     let headers = &socket.req_parts().headers;
-    let credentials = credentials::fingerprint(auth.as_deref(), headers);
     let auth_json = auth.as_deref().map_or("", RawValue::get);
+    let credentials = Fingerprint::of(&credentials::stable_parts(auth_json, headers).each_ref().map(AsRef::as_ref));
     let client = ClientKey::new(transport.client_address().ip(), headers, socket.ns(), auth_json);
     if let Some(dynamic_namespace_lease) = transport.take_connect_lease(socket.ns()) {
         socket.extensions.insert(dynamic_namespace_lease);

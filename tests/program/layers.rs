@@ -19,7 +19,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ("src/chat", "budget read_queue wire delivery app request connect external owner"),
     (
         "src/session",
-        "random_ids pid_hashes credentials connect_error refusals offsets socket_rooms seat backpressure effect_consumer clients lost_sessions connect_rate \
+        "random_ids pid_hashes connect_error refusals offsets socket_rooms seat backpressure effect_consumer clients lost_sessions connect_rate \
          transport_loss_cause resume resume_barrier inherited_seats connect namespace_registration owner graceful_close upgrade",
     ),
     (
@@ -32,7 +32,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "src/client",
         "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request gzip library_quirks admission transport \
-         refusal_backoff refusal_holds proxy engineio accept",
+         credentials refusal_backoff refusal_holds proxy engineio accept",
     ),
     (
         "src/socketio",

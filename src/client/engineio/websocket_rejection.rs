@@ -74,7 +74,7 @@ impl WebSocketRejection {
             let refusal = TemporaryRefusal {
                 client: read_client_key(&mut io, address, headers).await,
                 other_node_may_serve: initial.other_node_may_serve,
-                is_interruptible: initial.admission.is_err(),
+                is_node_unready: initial.admission.is_err(),
             };
             tokio::select! {
                 () = holds.hold_handshake(refusal, || condition() == Some(initial)) => {}

@@ -49,6 +49,17 @@ test(
         await send(client.socket, "join", "lobby");
         assert.equal(client.socket.io.engine.transport.name, "polling");
 
+        if (fault === "hold") {
+          const webSockets = proxy.link(true).accepted;
+          proxy.link(false).cut();
+          await eventually(
+            "polling has failed twice",
+            () => client.errors.filter(([why]) => why !== "timeout").length > 1,
+          );
+          assert.ok(proxy.link(true).accepted <= webSockets + 1, "only the upgrade has tried a WebSocket");
+          proxy.link(false).heal();
+        }
+
         proxy.link(true).reset();
         proxy.link(true).heal();
         client.socket.disconnect().connect();
@@ -108,8 +119,9 @@ test(
       user = "cy";
       const queued = send(client.socket, "join", "bob's room");
       client.socket.disconnect().connect();
+      const rooms = send(client.socket, "rooms");
       await assert.rejects(queued, /reconnected as another user/);
-      assert.deepEqual([client.readies[2].user, client.readies[2].rooms], ["cy", []]);
+      assert.deepEqual([(await rooms).rooms, client.readies[2].user], [[], "cy"]);
     });
 
     await step("a token that the app sends itself is used for later reconnects", async () => {
@@ -188,6 +200,13 @@ test(
       assert.deepEqual(await stored(), ["one", "two"]);
     });
 
+    await step("a message that is sent before the first connect gets a mid too", async () => {
+      const early = connect(cleanup, node.url, { auth: { user: "ada" } });
+      const emitted = new Promise((resolve) => early.socket.onAnyOutgoing((_event, payload) => resolve(payload)));
+      await assert.rejects(send(early.socket, "message", { room: "elsewhere", text: "" }), { code: "not_member" });
+      assert.equal(typeof (await emitted).mid, "string");
+    });
+
     await step("a request that cannot succeed rejects, and holds up no other", async () => {
       await assert.rejects(send(socket, "message", { room: "elsewhere", text: "" }), {
         code: "not_member",
@@ -204,6 +223,7 @@ test(
       await eventually("the connection is lost", () => !socket.connected);
       await assert.rejects(say("late", { timeout: 100 }), /timed out/);
       const abandoned = say("abandoned");
+      await assert.rejects(say("late in the queue", { timeout: 100 }), /timed out/);
       socket.disconnect();
       await assert.rejects(abandoned, /is closed/);
       proxy.link().heal();
@@ -242,16 +262,20 @@ test(
     const worker = await app.start("chat");
     const client = connect(cleanup, cluster.nodes[0].url);
     const emitted = [];
-    client.socket.onAnyOutgoing((event) => emitted.push(event));
+    client.socket.onAnyOutgoing((...args) => emitted.push(args));
     await send(client.socket, "login", { user: "ada" });
-    assert.equal(await send(client.socket, "say", "hello"), worker.name);
 
-    // The chat would get this event again. The worker has no handler for it.
-    const unacknowledged = send(client.socket, "join", "lobby");
-    await eventually("it is sent", () => emitted.includes("join"));
+    // The chat would get this event again. The worker has no handler for it, which holds up no later event.
+    const unacknowledged = send(client.socket, "message", { text: "hello" });
+    assert.equal(await send(client.socket, "say", "one"), worker.name);
     client.socket.io.engine.close();
     await assert.rejects(unacknowledged, /no ack arrived/);
-    await send(client.socket, "say", "again");
-    assert.deepEqual(emitted, ["login", "say", "join", "say"]);
+    await send(client.socket, "say", "two");
+    assert.deepEqual(emitted, [
+      ["login", { user: "ada" }],
+      ["message", { text: "hello" }],
+      ["say", "one"],
+      ["say", "two"],
+    ]);
   }),
 );

@@ -14,7 +14,7 @@ import { commandOf, copyExamples } from "../harness/examples.mjs";
 import { spawnGuarded } from "../harness/guard.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
 import { http } from "../harness/http.mjs";
-import { codeOf, codeTitled } from "../harness/manual.mjs";
+import { codeTitled } from "../harness/manual.mjs";
 import { POSTGRES, startPostgres } from "../harness/postgres.mjs";
 import { during, restartEach } from "../harness/program.mjs";
 import { Proxy } from "../harness/proxy.mjs";

@@ -67,12 +67,13 @@ test(
       writeFileSync(join(app, "package.json"), '{ "type": "module" }');
       run("npm", "install", tarball, "--legacy-peer-deps", "--no-audit", "--cache", join(cluster.folder, "npm"));
       const installed = join(app, "node_modules", "moim");
+      const clientFiles = ["esm/moim-client.d.mts", "esm/moim-client.mjs", "esm/moim.d.ts"];
       const sources = readdirSync(new URL("../../../src/workers/npm", import.meta.url), { recursive: true }).filter(
         (name) => !/^(\.|jsconfig|node_modules)/.test(name),
       );
       assert.deepEqual(
         readdirSync(installed, { recursive: true }).sort(),
-        [...sources, "LICENSE-APACHE", "LICENSE-MIT", "moim-client.d.mts", "moim-client.mjs", "moim.d.ts"].sort(),
+        [...sources, "LICENSE-APACHE", "LICENSE-MIT", ...clientFiles].sort(),
       );
       const { version } = JSON.parse(readFileSync(join(installed, "package.json"), "utf8"));
       assert.ok(tarball.endsWith(`/moim-${version}.tgz`), "package.json has the version of Cargo.toml");

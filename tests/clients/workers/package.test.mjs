@@ -8,8 +8,9 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { Server } from "socket.io";
 import { moim } from "../../../src/workers/npm/index.js";
+import { BIN } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
-import { withWorkers } from "./support/harness.mjs";
+import { unpackPackage, withWorkers } from "./support/harness.mjs";
 
 const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 
@@ -109,8 +110,10 @@ test(
     await step("the types compile in a strict project, with import and with require", () => {
       const project = join(cluster.folder, "project");
       const files = ["usage.mts", "usage.cts"];
-      cpSync(path("../../../src/workers/npm"), join(project, "node_modules", "moim"), { recursive: true });
+      cpSync(unpackPackage(BIN, cluster.folder), join(project, "node_modules", "moim"), { recursive: true });
       for (const file of files) cpSync(path("support/usage.mts"), join(project, file));
+      cpSync(path("support/client_usage.mts"), join(project, "client_usage.mts"));
+      files.push("client_usage.mts");
       const compilerOptions = { strict: true, noEmit: true, module: "nodenext", target: "es2022", types: ["node"] };
       writeFileSync(join(project, "tsconfig.json"), JSON.stringify({ compilerOptions, files }));
       const { status, stdout, stderr } = spawnSync(path("../node_modules/.bin/tsc"), ["--project", project], {
