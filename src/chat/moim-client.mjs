@@ -14,7 +14,8 @@ const SEND_TIMEOUT_MS = 60_000;
 const DROPS_MAX = 5;
 /** The chat sends `ready` right after a connect. A namespace that has not done so in this time is a worker's. */
 const READY_TIMEOUT_MS = 1000;
-const RENEWAL_DELAY_MAX_MS = 86_400_000;
+/** A longer timer would fire at once. */
+const TIMER_MAX_MS = 2 ** 31 - 1;
 /** The chat's requests. Repeating one has no further effect. */
 const IDEMPOTENT =
   /^(message|edit|delete|react(ions)?|read|receipts|join|leave|history|rooms|users|blocks?|moim:token)$/;
@@ -111,7 +112,7 @@ async function readToken(getToken) {
   return token;
 }
 
-/** A second before a JWT expires. Any other token is used only once. @param {string} token */
+/** Returns the time a second before a JWT expires. Any other token is used only once. @param {string} token */
 function usableUntil(token) {
   try {
     return JSON.parse(atob(token.split(".")[1].replace(/-/g, "+").replace(/_/g, "/"))).exp * 1000 - 1000;
@@ -149,7 +150,7 @@ function keepTokenFresh(socket, getToken) {
       if (engine.readyState !== "open") return false;
       if (typeof result === "string") {
         token = result;
-        renewAt = Date.now() + Math.min((usableUntil(token) - Date.now()) * 0.75, RENEWAL_DELAY_MAX_MS);
+        renewAt = Date.now() + Math.min((usableUntil(token) - Date.now()) * 0.75, TIMER_MAX_MS);
         return true;
       }
       if (result === null) {
@@ -198,7 +199,7 @@ export async function send(socket, event, payload, { timeout = SEND_TIMEOUT_MS }
   const needsMid = event === "message" && typeof payload === "object" && !payload?.mid;
   // A `mid` is no secret. `crypto.randomUUID` is missing on plain HTTP pages.
   const mid = [Date.now(), Math.random(), Math.random()].map((part) => part.toString(36)).join("");
-  const deadline = Date.now() + timeout;
+  const deadline = Date.now() + Math.min(timeout, TIMER_MAX_MS);
   const timeLeft = (limit = Infinity) => Math.min(limit, deadline - Date.now());
   let { user } = sender;
 
@@ -206,7 +207,7 @@ export async function send(socket, event, payload, { timeout = SEND_TIMEOUT_MS }
   let startNext = () => {};
   sender.queue = new Promise((resolve) => (startNext = () => resolve(earlier)));
   try {
-    await withTimeout(earlier, timeout);
+    await withTimeout(earlier, timeLeft());
     let error = unavailable("the request timed out");
     for (let refusals = 0, drops = 0; drops < DROPS_MAX && timeLeft() > 0;) {
       if (!socket.active) throw unavailable("the socket is closed, and will not reconnect");

@@ -193,7 +193,7 @@ test(
 
     await step("a message whose ack is lost is stored once, before later ones", async () => {
       proxy.link().drop("down");
-      const sends = ["one", "two"].map((text) => say(text));
+      const sends = ["one", "two"].map((text) => say(text, { timeout: Infinity }));
       await eventually("the first is stored", async () => (await stored()).length > 0);
       proxy.link().heal();
       await Promise.all(sends);

@@ -18,7 +18,7 @@ const SETTINGS = { "history.size": 100_000, "jwt.leeway": "0s" };
 const RECORDER = `
 const record = { lines: [], outcomes: [], node: null, readies: 0, disconnects: 0, errors: [] };
 socket.on("ready", ({ node }) => Object.assign(record, { node, readies: record.readies + 1 }));
-socket.on("disconnect", () => (record.disconnects += 1));
+socket.on("disconnect", () => Object.assign(record, { node: null, disconnects: record.disconnects + 1 }));
 socket.on("connect_error", ({ message }) => record.errors.push(message));
 function write(count) {
   for (let nth = 0; nth < count; nth++) {
@@ -79,7 +79,7 @@ for (const [runtime, start, skip] of [
     { skip },
     withCluster({ links: true, start: false, settings: { ...SETTINGS } }, async ({ cluster, step, cleanup }) => {
       const route = await TokenRoute.start(cluster, cleanup);
-      route.lifetimeSeconds = 5;
+      route.lifetimeSeconds = 8;
       const haproxy = await Haproxy.start(cluster, { mode: "offered" });
       cleanup(() => haproxy.close());
       const { text: module } = await http(haproxy.port, "/socket.io/moim-client.mjs");
@@ -97,10 +97,7 @@ for (const [runtime, start, skip] of [
       /** The client writes a line every 100 ms during `fault`, which gets its node and its record from before. */
       const survives = (name, fault) =>
         step(name, async () => {
-          const before = await recorded(
-            "the client is connected",
-            ({ readies, disconnects }) => readies >= disconnects,
-          );
+          const before = await recorded("the client is connected", ({ node }) => node);
           const writes = [app.write(3)];
           const timer = setInterval(() => writes.push(app.write(1)), 100);
           try {
@@ -134,7 +131,7 @@ for (const [runtime, start, skip] of [
 
       await survives("a cut-off node", async (node) => {
         for (const link of cluster.linksOf(node)) link.drop();
-        await recorded("the client is on another node", (record) => record.node !== node.name);
+        await recorded("the client is on another node", (record) => record.node && record.node !== node.name);
         for (const link of cluster.linksOf(node)) link.heal();
       });
 
