@@ -51,7 +51,7 @@ const LOST_TIMEOUTS: u32 = 10;
 /// Timeouts without any request after which the limit returns to its maximum.
 const IDLE_TIMEOUTS: u32 = 2;
 
-/// How many requests a node may have in flight: before any response, and at most.
+/// The bounds on the requests that a node may have in flight: before any response, and at most.
 #[derive(Clone, Copy)]
 pub struct Concurrency {
     pub initial: usize,

@@ -117,7 +117,7 @@ impl Endpoint {
         self.header_file = file.clone();
     }
 
-    /// How long the oldest request has been waiting for a slot, or in the backend's own queue. Zero if none is.
+    /// The age of the oldest request that waits for a slot, or in the backend's own queue. Zero if none waits.
     pub fn queue_age(&self) -> Duration {
         let overdue_age = self.slots.limit.lock().overdue_age(Instant::now());
         self.slots.quota.queue_age().max(overdue_age)

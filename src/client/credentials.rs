@@ -8,17 +8,31 @@ use http::HeaderMap;
 
 use crate::json::RawJsonObject;
 
-/// `auth` is the JSON in the client's CONNECT.
-pub fn stable_parts<'a>(auth: &'a str, headers: &'a HeaderMap) -> [Cow<'a, str>; 4] {
-    let token = RawJsonObject::read(auth).and_then(|auth| auth.get_non_null("token"));
-    let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let authorization = header("authorization");
-    [
-        token.and_then(subject_of).map_or(auth.into(), Cow::Owned),
-        subject_of(authorization).map_or(authorization.into(), Cow::Owned),
-        header("cookie").into(),
-        header("x-forwarded-for").into(),
-    ]
+#[derive(Hash)]
+pub struct StableCredentials<'a> {
+    auth: Cow<'a, str>,
+    authorization: Cow<'a, str>,
+    cookie: &'a str,
+    pub forwarded_for: &'a str,
+}
+
+impl<'a> StableCredentials<'a> {
+    /// `auth` is the JSON in the client's CONNECT.
+    pub fn new(auth: &'a str, headers: &'a HeaderMap) -> Self {
+        let token = RawJsonObject::read(auth).and_then(|auth| auth.get_non_null("token"));
+        let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let authorization = header("authorization");
+        Self {
+            auth: token.and_then(subject_of).map_or(auth.into(), Cow::Owned),
+            authorization: subject_of(authorization).map_or(authorization.into(), Cow::Owned),
+            cookie: header("cookie"),
+            forwarded_for: header("x-forwarded-for"),
+        }
+    }
+
+    pub fn parts(&self) -> [&str; 4] {
+        [&self.auth, &self.authorization, self.cookie, self.forwarded_for]
+    }
 }
 
 /// The unverified `sub` of a JWT. It is used in place of the token, because a client may fetch a new one per attempt.
@@ -33,7 +47,7 @@ mod tests {
 
     fn parts_of(auth: &str, cookie: &'static str) -> [String; 4] {
         let headers = HeaderMap::from_iter([(http::header::COOKIE, cookie.parse().unwrap())]);
-        stable_parts(auth, &headers).map(Cow::into_owned)
+        StableCredentials::new(auth, &headers).parts().map(str::to_owned)
     }
 
     #[test]

@@ -19,22 +19,21 @@ use std::{
     time::Duration,
 };
 
-use http::HeaderMap;
 use tokio::time::Instant;
 
-use super::credentials;
+use super::credentials::StableCredentials;
 use crate::{json::RawJsonObject, limits::address_quota::ip_to_quota_network};
 
 const SECOND_HOLD: Duration = Duration::from_secs(2);
-/// With the jitter and a default client's own delay, the client is back within 5 s of the cause's end.
+/// The hold at a ready node. With jitter and a default client's delay, a client is back within 5 s of the cause's end.
 const HOLD_MAX: Duration = Duration::from_millis(2500);
-/// Socket.IO's default `reconnectionDelayMax`.
+/// The hold at an unready node. It equals Socket.IO's default `reconnectionDelayMax`.
 const UNREADY_HOLD_MAX: Duration = Duration::from_secs(5);
 /// The width of the range around each hold.
 const JITTER: Duration = Duration::from_secs(1);
-/// A client that has reached no other node in this time is unlikely to reach one.
+/// The time that a client gets to reach another node. After that, it is unlikely to reach one.
 const OTHER_NODE_GRACE: Duration = Duration::from_secs(15);
-/// Long enough for a client to be held by each node of a cluster in turn.
+/// The pause that ends a series. It is long enough for a client to be held by each other node of a cluster.
 const SERIES_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const SERIES_MAX: usize = 100_000;
 
@@ -54,15 +53,15 @@ pub struct ClientKey {
 
 impl ClientKey {
     /// `auth` is the JSON in the client's CONNECT to `ns`.
-    pub fn new(address: IpAddr, headers: &HeaderMap, ns: &str, auth: &str) -> Self {
+    pub fn new(address: IpAddr, ns: &str, auth: &str, credentials: &StableCredentials<'_>) -> Self {
         if let Some(pid) = RawJsonObject::read(auth).and_then(|auth| auth.get_non_null("pid")) {
             return Self { client: hash(pid), address: None };
         }
         let network = ip_to_quota_network(address);
         Self {
-            client: hash((network, ns, credentials::stable_parts(auth, headers))),
+            client: hash((network, ns, credentials)),
             // The header tells the clients of a balancer apart, even if it is not among the trusted proxies.
-            address: Some(hash((network, headers.get("x-forwarded-for")))),
+            address: Some(hash((network, credentials.forwarded_for))),
         }
     }
 }
@@ -137,12 +136,15 @@ impl RefusalBackoff {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderMap;
+
     use super::*;
 
     const RECONNECTION_DELAY: Duration = Duration::from_millis(50);
 
     fn refusal_of(auth: &str) -> TemporaryRefusal {
-        let client = ClientKey::new([203, 0, 113, 7].into(), &HeaderMap::new(), "/", auth);
+        let client =
+            ClientKey::new([203, 0, 113, 7].into(), "/", auth, &StableCredentials::new(auth, &HeaderMap::new()));
         TemporaryRefusal { client, other_node_may_serve: false, is_node_unready: false }
     }
 

@@ -79,7 +79,7 @@ impl RefusalHolds {
         self.connects_released.notify_waiters();
     }
 
-    /// Call it periodically.
+    /// Forgets the clients that are no longer refused. Call it periodically.
     pub fn forget_old_refusals(&self) {
         self.backoff.lock().forget_idle_series(Instant::now());
     }
@@ -100,14 +100,14 @@ mod tests {
 
     use super::*;
     use crate::{
-        client::{Transports, refusal_backoff::ClientKey},
+        client::{Transports, credentials::StableCredentials, refusal_backoff::ClientKey},
         limits::limit_hits::LimitHits,
     };
 
     /// Returns the holds of a node, and the refusal of a client that it has refused before.
     fn after_first_refusal() -> (RefusalHolds, TemporaryRefusal) {
         let holds = RefusalHolds::new(ConnectionCapacity::new(10, LimitHits::default()));
-        let client = ClientKey::new([127, 0, 0, 1].into(), &HeaderMap::new(), "/", "");
+        let client = ClientKey::new([127, 0, 0, 1].into(), "/", "", &StableCredentials::new("", &HeaderMap::new()));
         let refusal = TemporaryRefusal { client, other_node_may_serve: false, is_node_unready: true };
         assert_eq!(holds.next_hold(refusal), None);
         (holds, refusal)

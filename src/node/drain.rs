@@ -265,8 +265,7 @@ impl Drainer {
     /// Waits until this node has neither a transport nor a quorum. The drain can then be skipped, which makes stopping
     /// a whole cluster quick: nothing can reach the log, and the node's next incarnation ends its sessions anyway.
     async fn wait_until_isolated(&self) {
-        let has_lost_leader =
-            || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
+        let has_lost_leader = || self.health.is_leader_silent();
         let has_stalled = || self.store().has_released_clients(self.store().node());
         let is_cut_off = || has_lost_leader() || has_stalled() || self.store().has_yielded_address();
         let is_isolated = || is_cut_off() && self.sessions.transports.is_empty();

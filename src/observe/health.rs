@@ -172,9 +172,7 @@ impl NodeHealth {
         loop {
             tokio::time::sleep(self.time_until_next_silence_check()).await;
 
-            let is_leader_silent =
-                self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
-            if is_leader_silent {
+            if self.is_leader_silent() {
                 // A node that is still starting needs no flag, because it is unready anyway.
                 catching_up.store(self.was_ever_ready(), Ordering::Relaxed);
             } else if catching_up.load(Ordering::Relaxed)
@@ -214,11 +212,16 @@ impl NodeHealth {
         }
     }
 
+    /// True if this node has had no recent contact with a leader that has a quorum.
+    pub(crate) fn is_leader_silent(&self) -> bool {
+        self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT)
+    }
+
     /// True if the cluster has a quorum and other live nodes, as far as this node knows.
     pub(crate) fn is_in_contact_with_live_peers(&self) -> bool {
         let store = &self.0.store;
-        let has_leader = self.time_since_leader_contact().is_some_and(|silent| silent < READY_WITHOUT_LEADER_TIMEOUT);
-        has_leader && store.read(|state| state.nodes().iter().any(|node| node.live && node.id != store.node()))
+        !self.is_leader_silent()
+            && store.read(|state| state.nodes().iter().any(|node| node.live && node.id != store.node()))
     }
 
     /// Time since the last contact with a leader that has a quorum, or `None` if there has been none.

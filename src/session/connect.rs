@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{
     client::{
-        Transport, credentials,
+        Transport,
+        credentials::StableCredentials,
         refusal_backoff::{ClientKey, TemporaryRefusal},
     },
     deploy::evidence::Fingerprint,
@@ -148,10 +149,11 @@ pub(super) async fn run_connect_middleware(
     auth: Option<Box<RawValue>>,
 ) -> Result<(), ConnectRefusal> {
     let transport = service::transport_of_socket(&socket).ok_or(ConnectRefusal::Cut)?;
-    let headers = &socket.req_parts().headers;
-    let auth_json = auth.as_deref().map_or("", RawValue::get);
-    let credentials = Fingerprint::of(&credentials::stable_parts(auth_json, headers).each_ref().map(AsRef::as_ref));
-    let client = ClientKey::new(transport.client_address().ip(), headers, socket.ns(), auth_json);
+    let (credentials, client) = {
+        let auth = auth.as_deref().map_or("", RawValue::get);
+        let stable = StableCredentials::new(auth, &socket.req_parts().headers);
+        (Fingerprint::of(&stable.parts()), ClientKey::new(transport.client_address().ip(), socket.ns(), auth, &stable))
+    };
     if let Some(dynamic_namespace_lease) = transport.take_connect_lease(socket.ns()) {
         socket.extensions.insert(dynamic_namespace_lease);
     }

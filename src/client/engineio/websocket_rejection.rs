@@ -1,8 +1,8 @@
 //! Rejects a WebSocket for a transient reason, by accepting it, sending Engine.IO's OPEN packet, and closing it.
 //!
-//! It is accepted first because a stock client with `tryAllTransports` takes any other refusal to mean that the network
-//! blocks WebSockets, and then keeps long-polling for as long as it is connected. A briefly open WebSocket makes it
-//! retry from the start, perhaps on another node. C# is the exception: see `library_quirks`.
+//! The WebSocket is accepted first because a stock client with `tryAllTransports` takes any other refusal to mean that
+//! the network blocks WebSockets, and then keeps long-polling for as long as it is connected. A briefly open WebSocket
+//! makes it retry from the start, perhaps on another node. C# is the exception: see `library_quirks`.
 //!
 //! The OPEN packet also resets the client's backoff, so repeated rejections are [held](crate::client::refusal_holds).
 
@@ -18,6 +18,7 @@ use tokio::{
 
 use crate::{
     client::{
+        credentials::StableCredentials,
         refusal_backoff::{ClientKey, TemporaryRefusal},
         refusal_holds::RefusalHolds,
     },
@@ -27,16 +28,16 @@ use crate::{
     },
 };
 
-/// How long a rejected client has to send its CONNECT, by which it is recognised.
+/// The timeout for a rejected client's CONNECT, by which the client is recognised.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a rejected client has to close the connection.
+/// The timeout for a rejected client to close the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 /// Engine.IO's OPEN packet with a placeholder for the id, because no session is created.
 const PLACEHOLDER_OPEN_PACKET: &[u8] =
     br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
 
-/// What the node knows about a rejected client's prospects.
+/// The node's state, as far as it decides how long a rejected client is held.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct NodeCondition {
     /// The node's reason for admitting nobody, if it has one.
@@ -64,7 +65,7 @@ impl WebSocketRejection {
     pub async fn run(self) -> Option<()> {
         let Self { upgrade, address, headers, needs_close_frame, holds } = self;
         let mut io = TokioIo::new(timeout(CLOSE_TIMEOUT, upgrade).await.ok()?.ok()?);
-        // A new connection's send buffer has room for these few bytes, so no write waits for the client.
+        // A new connection's send buffer has capacity for these few bytes, so no write waits for the client.
         io.write_all(&text_frame(PLACEHOLDER_OPEN_PACKET)).await.ok()?;
         io.flush().await.ok()?;
 
@@ -100,7 +101,8 @@ async fn read_client_key(io: &mut (impl AsyncRead + Unpin), address: IpAddr, hea
     let packet = timeout(CONNECT_TIMEOUT, read_masked_text_frame(io)).await.ok().flatten().unwrap_or_default();
     let (ns, auth) = SocketIoPacketHead::read(&packet).map(|head| (head.ns, head.rest)).unwrap_or_default();
     let text = |bytes| str::from_utf8(bytes).unwrap_or_default();
-    ClientKey::new(address, &headers, text(ns), text(auth.unwrap_or_default()))
+    let auth = text(auth.unwrap_or_default());
+    ClientKey::new(address, text(ns), auth, &StableCredentials::new(auth, &headers))
 }
 
 async fn discard_until_closed(io: &mut (impl AsyncRead + Unpin)) {
