@@ -6,6 +6,7 @@
 //! | `members` | voters, learners, the transfer of votes, and nodes that were forgotten or removed |
 //! | `leadership` | which nodes may lead, and leadership transfer |
 //! | [`progress`] | whether a node has stalled and must give up its leadership and its clients |
+//! | `liveness` | the definitions of "up", and the sources that they combine |
 //! | `probes` | each node polls the others for their progress |
 //! | `latency` | timeouts derived from the measured round trip and sync time |
 //! | `election` | the election timer, the leader lease, and failover when the leader's process dies |
@@ -14,7 +15,7 @@
 //! | `leader_client` | requests that only the leader can serve, from any node |
 //! | `raft_handle` | the handle on openraft: the leader, the last contact with each node, reads |
 //! | `timers` | the leader's timers for down nodes, expiring sessions and offline users |
-//! | `condition_timer` | how long a node has been silent, or another condition has held |
+//! | `condition_timer` | how long a condition has held |
 //! | [`clock`] | whether a node's wall clock can be trusted |
 //! | [`divergence`] | whether all nodes have the same state |
 //! | [`limits`] | the timeouts that decide whether a node is up, cut off, dead or behind |
@@ -68,6 +69,7 @@ pub(crate) mod latency;
 pub(crate) mod leader_client;
 pub(crate) mod leadership;
 pub mod limits;
+mod liveness;
 pub(crate) mod log_retention;
 pub(crate) mod members;
 pub(crate) mod peer_call_handler;

@@ -50,6 +50,7 @@ pub(crate) use connect::{duplicate_id::clone_refusal, recovered_cluster_notice::
 pub use listener::{PeerApp, serve};
 #[doc(hidden)]
 pub use local::address_claims::yielded_refusal;
+pub(crate) use local::liveness::LivenessTracker;
 pub use local::{ClusterView, LocalNode, liveness::Liveness};
 pub(crate) use local::{address_claims::AddressClaim, runtimes::StoreAndAppRuntimes};
 pub use protocol::{

@@ -1,4 +1,4 @@
-//! Measures how long a node has been silent or a condition has held. Callers pass the time, so tests need not wait.
+//! Measures how long a condition has held. Callers pass the time, so tests need not wait.
 
 use std::{collections::HashMap, hash::Hash, time::Duration};
 
@@ -50,12 +50,6 @@ impl<T> Default for ConditionTimer<T> {
     }
 }
 
-/// Time since the last contact with a node, or since this leader's election if that is later, because only a leader
-/// tracks the other nodes.
-pub fn time_since_node_contact(last_response: Option<Instant>, leads_since: Instant, now: Instant) -> Duration {
-    now.saturating_duration_since(last_response.map_or(leads_since, |at| at.max(leads_since)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -76,17 +70,5 @@ mod tests {
         assert_eq!(timer.held_at_least(3 * SECOND, begin + 3 * SECOND), ["b"], "adding it again keeps its timer");
         timer.forget(&"b");
         assert_eq!(timer.held_at_least(Duration::ZERO, begin + 3 * SECOND), ["a"]);
-    }
-
-    #[test]
-    fn a_new_leader_counts_silence_from_its_election() {
-        let begin = Instant::now();
-        let leads_since = begin + 10 * SECOND;
-        let now = begin + 15 * SECOND;
-        let silence = |last_response| time_since_node_contact(last_response, leads_since, now);
-        assert_eq!(silence(None), 5 * SECOND);
-        assert_eq!(silence(Some(begin)), 5 * SECOND, "a response from before the election");
-        assert_eq!(silence(Some(begin + 12 * SECOND)), 3 * SECOND);
-        assert_eq!(silence(Some(begin + 20 * SECOND)), Duration::ZERO, "a response after `now`");
     }
 }

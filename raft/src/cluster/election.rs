@@ -110,7 +110,7 @@ impl Election {
             vote,
             last_entry,
             voter_sets,
-            is_leader_disconnected: self.local.peer_liveness(vote.leader_id().voted_for).is_gone(),
+            is_leader_disconnected: consensus.liveness(vote.leader_id().voted_for).is_disconnected(),
             since_contact: consensus.last_cluster_contact().map(|at| at.elapsed()),
             since_vote: consensus.log.time_since_vote(),
             latency: consensus.latency(),

@@ -189,10 +189,10 @@ impl Leadership {
     /// `Refused` with the reason when that node must not lead.
     pub async fn transfer_leadership_to(&self, to: NodeId) -> Result<()> {
         self.check_may_lead(to)?;
-        let fails_probes = self.consensus.probes.of(to).is_some_and(|node| !node.responds());
-        let is_silent = fails_probes && !self.acks_heartbeats(to);
+        let liveness = self.consensus.liveness(to);
+        let is_silent = liveness.fails_probes() && !liveness.can_take_over();
         // A silent node is refused at once, but one that seems killed may be restarting, and gets a moment to respond.
-        let once_alive = || if self.seems_killed(to) { None } else { Some(to) };
+        let once_alive = || if self.consensus.liveness(to).seems_killed() { None } else { Some(to) };
         if is_silent || self.wait_for_successor(once_alive).await.is_none() {
             return Err(Error::refused(format!("{} does not respond", self.consensus.name_of(to))));
         }
@@ -233,21 +233,13 @@ impl Leadership {
         }
     }
 
-    fn acks_heartbeats(&self, node: NodeId) -> bool {
-        self.consensus.has_responded_recently(node) && !self.seems_killed(node)
-    }
-
-    /// True if that node's connection closed after its last response. A transfer to it would stall all writes.
-    fn seems_killed(&self, node: NodeId) -> bool {
-        self.local.peer_liveness(node).is_gone_after(self.consensus.last_response_of(node).map(|at| at.elapsed()))
-    }
-
     /// The first fit voter in succession order, preferably one that is not shutting down.
     fn best_successor(&self) -> Option<NodeId> {
         let me = self.local.node();
         let lags = self.consensus.replication_lags();
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
-        let candidates = voters.filter(|id| *id != me && self.acks_heartbeats(*id) && self.unfit_reason(*id).is_none());
+        let is_fit = |id| self.consensus.liveness(id).can_take_over() && self.unfit_reason(id).is_none();
+        let candidates = voters.filter(|id| *id != me && is_fit(*id));
         let availabilities = self.replica.read(|state| state.availabilities());
         let (leaving, staying): (Vec<_>, Vec<_>) =
             candidates.partition(|id| availabilities.get(id) == Some(&Availability::Leaving));

@@ -26,7 +26,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::Instant};
 
 use self::policy::{LOG_HOLD_BYTES_MAX, LogStats, NodeRank, RetentionPolicy, TRAILING_LOG_BYTES};
-use super::{limits::FOLLOWER_LOG_HOLD_TIMEOUT, raft_handle::RaftHandle};
+use super::raft_handle::RaftHandle;
 use crate::{
     command::NodeId,
     disk::{
@@ -201,10 +201,8 @@ impl LogRetention {
     pub fn first_entries_that_peers_need(&self) -> Vec<u64> {
         let metrics = self.consensus.metrics();
         let purged = metrics.purged.map(|id| id.index);
-        let reachable = metrics.replication.iter().flatten().filter(|(node, _)| {
-            **node != self.node
-                && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < FOLLOWER_LOG_HOLD_TIMEOUT)
-        });
+        let others = metrics.replication.iter().flatten().filter(|(node, _)| **node != self.node);
+        let reachable = others.filter(|(node, _)| self.consensus.liveness(**node).holds_log());
         let matched = reachable.filter_map(|(_, matched)| matched.map(|id| id.index));
         // Nodes that need purged entries are waiting for a snapshot, so `transfers` accounts for them.
         let catching_up_from_log = matched.filter(|index| purged.is_none_or(|purged| *index >= purged));

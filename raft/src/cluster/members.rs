@@ -49,7 +49,7 @@ use self::next_step::{
 };
 pub(crate) use self::own_vote::OwnVote;
 use super::{
-    condition_timer::{ConditionTimer, time_since_node_contact},
+    condition_timer::ConditionTimer,
     leader_client::LeaderClient,
     leadership::Leadership,
     limits::{CAUGHT_UP_LAG_MAX, LEARNER_PROMOTION_DELAY, NODE_UP_TIMEOUT},
@@ -343,17 +343,10 @@ impl MembershipManager {
 
         let near = self.consensus.replication_lags().into_iter().filter(|(_, lag)| *lag < CAUGHT_UP_LAG_MAX);
         tracker.near_log_end.set_holding(near.map(|(id, _)| id), now);
-        let responses = self.consensus.last_responses(term).unwrap_or_default();
         let members = self.consensus.members();
         let others = members.iter().map(|(id, _)| *id).filter(|id| *id != self.node);
-        let acks_heartbeats = |id: &NodeId| is_recent(responses.get(id).copied(), now);
-        let fails_probes = |id: &NodeId| self.consensus.probes.of(*id).is_some_and(|probed| !probed.responds());
-        tracker.down.set_holding(others.clone().filter(|id| !acks_heartbeats(id) || self.is_stalled(*id)), now);
-        tracker.unreachable.set_holding(others.filter(|id| !acks_heartbeats(id) && fails_probes(id)), now);
-    }
-
-    fn is_stalled(&self, id: NodeId) -> bool {
-        self.consensus.probes.report_of(id).is_some_and(|report| report.stall.is_some())
+        tracker.down.set_holding(others.clone().filter(|id| !self.consensus.liveness(*id).is_proven_up()), now);
+        tracker.unreachable.set_holding(others.filter(|id| self.consensus.liveness(*id).is_unreachable()), now);
     }
 
     fn leading_since(&self) -> Option<Instant> {
@@ -365,7 +358,7 @@ impl MembershipManager {
         let tracker = self.state.tracker.lock();
         let tracker = tracker.as_ref()?;
         let now = Instant::now();
-        let responses = self.consensus.last_responses(tracker.term)?;
+        let liveness_of = self.consensus.liveness_in_term(tracker.term)?;
         let (voter_sets, config_id) = self.consensus.voter_sets();
         let lags = self.consensus.replication_lags();
         let members = self.consensus.members();
@@ -373,18 +366,13 @@ impl MembershipManager {
             let availabilities = state.availabilities();
             let status_of = |(id, peer): (NodeId, Peer)| {
                 let is_me = id == self.node;
-                let last_response = responses.get(&id).copied();
+                let liveness = liveness_of(id);
                 let status = MemberStatus {
                     name: peer.name,
                     lag: if is_me { Some(0) } else { lags.get(&id).copied() },
                     caught_up: is_me || tracker.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
-                    // A node that has not yet responded to this leader may have been dead for a long time.
-                    up: is_me || (is_recent(last_response, now) && !self.is_stalled(id)),
-                    silent_for: if is_me {
-                        Duration::ZERO
-                    } else {
-                        time_since_node_contact(last_response, tracker.leading_since, now)
-                    },
+                    up: is_me || liveness.is_proven_up(),
+                    silent_for: if is_me { Duration::ZERO } else { liveness.silent_for(now - tracker.leading_since) },
                     down_for: tracker.down.held_for(&id, now),
                     unreachable_for: tracker.unreachable.held_for(&id, now),
                     started: state.node(id).is_some_and(|node| node.live),
@@ -502,10 +490,6 @@ impl MembershipManager {
             has_changed
         });
     }
-}
-
-fn is_recent(last_response: Option<Instant>, now: Instant) -> bool {
-    last_response.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT)
 }
 
 fn log_step(view: &MembershipView, step: &MembershipStep) {

@@ -36,7 +36,7 @@ use crate::{
     disk::{log::Log, space::SpaceMonitor},
     error::{Error, Result},
     machine::StateMachine,
-    net::LeaderContact,
+    net::{LeaderContact, LivenessTracker, LocalNode},
     raft::{LogId, Peer, StoredMembership, TypeConfig, Vote},
     tick::next_tick,
 };
@@ -49,6 +49,7 @@ pub(crate) struct RaftHandle {
     pub space: SpaceMonitor,
     pub log: Log,
     pub probes: Probes,
+    pub(super) connections: Arc<LivenessTracker>,
     leader_contact: LeaderContact,
     last_leader_request: Arc<Mutex<Option<LeaderRequest>>>,
     node: NodeId,
@@ -78,7 +79,7 @@ impl RaftHandle {
     pub fn new(
         raft: Raft<TypeConfig, StateMachine>,
         leader_contact: LeaderContact,
-        node: NodeId,
+        local: &LocalNode,
         space: SpaceMonitor,
         log: Log,
     ) -> Self {
@@ -87,9 +88,10 @@ impl RaftHandle {
             space,
             log,
             probes: Probes::default(),
+            connections: local.liveness.clone(),
             leader_contact,
             last_leader_request: Arc::default(),
-            node,
+            node: local.node(),
             is_paused: Arc::default(),
         }
     }
@@ -223,20 +225,14 @@ impl RaftHandle {
         }
     }
 
-    /// When a node last responded to this leader. `None` is no proof of silence: see [`Self::last_responses`].
-    pub fn last_response_of(&self, node: NodeId) -> Option<Instant> {
-        let responses = self.metrics().heartbeat?;
-        let at = responses.get(&node).copied().flatten()?;
+    /// When a node last responded to this leader.
+    pub(super) fn last_response_of(&self, node: NodeId) -> Option<Instant> {
+        let at = self.raft.metrics().borrow_watched().heartbeat.as_ref()?.get(&node).copied().flatten()?;
         Some(to_tokio_instant(*at))
     }
 
-    pub(crate) fn has_responded_recently(&self, node: NodeId) -> bool {
-        self.last_response_of(node).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT)
-    }
-
-    /// When each node last responded to this leader, or `None` if this node no longer leads in `term`. A leader forgets
-    /// all responses when it steps down, which can happen at any moment and must not be mistaken for silence.
-    pub fn last_responses(&self, term: u64) -> Option<BTreeMap<NodeId, Instant>> {
+    /// When each node last responded to this leader, or `None` if this node no longer leads in `term`.
+    pub(super) fn last_responses(&self, term: u64) -> Option<BTreeMap<NodeId, Instant>> {
         last_responses_in_term(self.metrics(), term)
     }
 

@@ -7,7 +7,6 @@
 //! its command names the incarnation, generation or session attach that it concerns, and does nothing if that is stale.
 
 mod expired_row_scan;
-mod incarnation_starts;
 mod limit_agreement;
 mod session_expiry;
 
@@ -16,17 +15,10 @@ use std::{future, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::limit_agreement::LimitAgreement;
-use self::{
-    expired_row_scan::ExpiredRowScan, incarnation_starts::IncarnationStarts, session_expiry::SessionExpiryQueue,
-};
-use super::{
-    clock::Clock,
-    condition_timer::{ConditionTimer, time_since_node_contact},
-    limits::NO_QUORUM_TIMEOUT,
-    raft_handle::RaftHandle,
-};
+use self::{expired_row_scan::ExpiredRowScan, session_expiry::SessionExpiryQueue};
+use super::{clock::Clock, condition_timer::ConditionTimer, limits::NO_QUORUM_TIMEOUT, raft_handle::RaftHandle};
 use crate::{
-    command::{AwayUser, Command, SessionEpoch, User},
+    command::{AwayUser, Command, Incarnation, NodeId, SessionEpoch, User},
     level,
     machine::Replica,
     net::{LocalNode, PeerClientFactory, Peers},
@@ -37,9 +29,6 @@ use crate::{
 
 const TIMER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Shortens `node_timeout` for a node whose connections have closed, because a dead process cannot merely be slow.
-/// Its sessions then expire at most 5 s late, even with an election in between.
-const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
 /// Most lost sessions that one check scans for *away* users: online, but without any transport.
 const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_SESSIONS_PER_LOCK;
 const AWAY_USER_SCAN_SESSIONS_PER_LOCK: usize = 1000;
@@ -78,7 +67,9 @@ enum ProposalIntake {
 /// The state of one term as leader. The `pending_` counters keep a command from being repeated while it is in flight.
 struct LeaderTimers {
     term: u64,
-    incarnations: IncarnationStarts,
+    /// How long this leader has watched each live incarnation. The silence of a node's previous process must not
+    /// count, or the node would be declared down just after starting.
+    incarnations: ConditionTimer<(NodeId, Incarnation)>,
     lost_sessions: ConditionTimer<SessionEpoch>,
     away_users: ConditionTimer<AwayUser>,
     last_check: Instant,
@@ -255,23 +246,13 @@ impl ClusterTimers {
     }
 
     fn declare_nodes_down(&self, leading: &mut LeaderTimers, now: Instant) {
-        let Some(responses) = self.consensus.last_responses(leading.term) else { return };
-        for node in self.replica.read(|state| state.nodes()) {
-            let incarnation_start = leading.incarnations.observe(node.id, node.incarnation, now);
-            if node.id == self.local.node() || !node.live {
-                continue;
-            }
-            let last_response = responses.get(&node.id).copied();
-            let has_disconnected =
-                self.local.peer_liveness(node.id).is_gone_after(last_response.map(|at| at.elapsed()));
-            let timeout =
-                if has_disconnected { self.node_timeout / GONE_NODE_TIMEOUT_DIVISOR } else { self.node_timeout };
-            // A stalled node still responds to heartbeats, but cannot commit the loss of the clients that it released.
-            let is_stalled = self.consensus.probes.report_of(node.id).is_some_and(|report| {
-                report.has_released_clients && report.stall.is_some_and(|stall| stall.age >= self.node_timeout)
-            });
-            if is_stalled || time_since_node_contact(last_response, incarnation_start, now) >= timeout {
-                let fault = if is_stalled { "has stalled" } else { "does not respond" };
+        let Some(liveness_of) = self.consensus.liveness_in_term(leading.term) else { return };
+        let mut others = self.replica.read(|state| state.nodes());
+        others.retain(|node| node.live && node.id != self.local.node());
+        leading.incarnations.set_holding(others.iter().map(|node| (node.id, node.incarnation)), now);
+        for node in others {
+            let watched_for = leading.incarnations.held_for(&(node.id, node.incarnation), now);
+            if let Some(fault) = liveness_of(node.id).fault(self.node_timeout, watched_for) {
                 tracing::warn!(
                     node = %node.info.name,
                     incarnation = node.incarnation,
@@ -389,7 +370,7 @@ impl LeaderTimers {
         let last_check = now.checked_sub(LEADER_CHECK_INTERVAL).unwrap_or(now);
         Self {
             term,
-            incarnations: IncarnationStarts::new(now),
+            incarnations: ConditionTimer::default(),
             lost_sessions: ConditionTimer::default(),
             away_users: ConditionTimer::default(),
             last_check,

@@ -94,7 +94,7 @@ pub struct LocalNode {
     expelled: watch::Sender<bool>,
     /// See [`LocalNode::superseded`].
     superseded: watch::Sender<Option<String>>,
-    liveness: LivenessTracker,
+    pub(crate) liveness: Arc<LivenessTracker>,
     tls_config: OnceLock<PeerTlsConfig>,
     /// Whether the last connection to each node was encrypted. Bounded by the ids that this process ever reached.
     last_encrypted: Mutex<HashMap<NodeId, bool>>,
@@ -131,7 +131,7 @@ impl LocalNode {
             identity,
             expelled: watch::Sender::new(false),
             superseded: watch::Sender::default(),
-            liveness: LivenessTracker::default(),
+            liveness: Arc::default(),
             tls_config: OnceLock::new(),
             last_encrypted: Mutex::default(),
             round_trips: RoundTrips::default(),

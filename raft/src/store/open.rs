@@ -184,7 +184,7 @@ impl StartedRaftParts {
         let settings = Arc::new(raft_handle::raft_config(config.election, config.heartbeat)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
         let leader_contact = LeaderContact::default();
-        let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), node, space, log.clone());
+        let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), &local, space, log.clone());
         local.set_cluster_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });
         super::events::set_leader_lookup(&replica, &consensus);
         raft.run();

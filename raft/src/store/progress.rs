@@ -19,7 +19,7 @@ impl Store {
 
     /// True if another node's store has responded to the last probe.
     pub fn responds(&self, node: NodeId) -> bool {
-        self.0.consensus.probes.of(node).is_some_and(|node| node.responds())
+        self.0.consensus.liveness(node).passes_probes()
     }
 
     /// True if a node reports that it has disconnected its clients because of a stall.

@@ -16,10 +16,7 @@ use crate::{
     cluster::{
         clock::CLOCK_SKEW_MAX_MS,
         leadership::Leadership,
-        limits::{
-            CAUGHT_UP_LAG_MAX, LEARNER_PROMOTION_DELAY, LOST_CLUSTER_TIMEOUT, PROBE_INTERVAL,
-            READY_WITHOUT_LEADER_TIMEOUT,
-        },
+        limits::{CAUGHT_UP_LAG_MAX, LEARNER_PROMOTION_DELAY, LOST_CLUSTER_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
     },
     command::{Availability, Command},
     level,
@@ -211,17 +208,13 @@ impl OwnVote {
     }
 
     fn member(&self, id: NodeId, peer: &Peer, availability: Option<Availability>) -> LocalMember {
-        let Leadership { local, consensus, progress, replica, .. } = &*self.leadership;
+        let Leadership { consensus, replica, .. } = &*self.leadership;
         let node_record = replica.read(|state| state.node(id));
-        let is_reachable = consensus.probes.of(id).is_none_or(|node| node.responds());
-        // A node that has just returned sends frames before the next probe reaches it.
-        let liveness = local.peer_liveness(id);
-        let is_heard = liveness.heard.is_some_and(|heard| heard < PROBE_INTERVAL * 2);
-        let is_stalled = progress.report_of(id).is_some_and(|report| report.stall.is_some());
+        let liveness = consensus.liveness(id);
         LocalMember {
             name: peer.name.clone(),
-            is_reachable,
-            is_up: !liveness.is_gone() && (is_heard || is_reachable) && !is_stalled,
+            is_reachable: !liveness.fails_probes(),
+            is_up: liveness.is_presumed_up(),
             started: node_record.as_ref().is_some_and(|node| node.live),
             availability,
             can_move_votes: node_record.is_some_and(|node| node.info.levels.supports(level::VOTE_TRANSFER)),

@@ -127,7 +127,7 @@ impl Sampler {
 
     fn awaited_nodes(&self, consensus: &RaftHandle, leads: bool) -> Vec<String> {
         let lags = consensus.replication_lags();
-        let is_silent = |id| !consensus.has_responded_recently(id);
+        let is_silent = |id| !consensus.liveness(id).acks_heartbeats();
         let is_behind = |id: NodeId| lags.get(&id).is_none_or(|lag| *lag > 0);
         let is_awaited = |id| if leads { is_behind(id) || is_silent(id) } else { self.leader == Some(id) };
         let awaited =

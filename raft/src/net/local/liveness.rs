@@ -29,17 +29,10 @@ impl Liveness {
         let Some(since_disconnect) = self.gone else { return false };
         self.heard.is_none_or(|since_frame| since_disconnect <= since_frame)
     }
-
-    /// True if the node is gone, and disconnected after its last response, which was `response_age` ago. It was then
-    /// killed or is restarting, rather than merely slow.
-    pub(crate) fn is_gone_after(&self, response_age: Option<Duration>) -> bool {
-        let Some(since_disconnect) = self.gone else { return false };
-        self.is_gone() && response_age.is_none_or(|since_response| since_disconnect <= since_response)
-    }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct LivenessTracker {
+pub(crate) struct LivenessTracker {
     last: Mutex<BTreeMap<NodeId, PeerActivity>>,
     /// Notified when a connection closes.
     pub disconnected: Notify,

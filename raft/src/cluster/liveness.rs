@@ -1,0 +1,144 @@
+//! Liveness: every definition of "up" that the cluster uses. They combine four sources.
+//!
+//! | source | known on | what it proves | where it errs |
+//! | --- | --- | --- | --- |
+//! | heartbeat acks | the leader | the node follows this leader | a new leader has none yet |
+//! | [probes](super::probes) | every node | the process responds | up to one interval old; may fail under load |
+//! | frames and disconnects | every node | a killed process closes its connections at once | a frozen one does not |
+//! | the node's [progress](super::progress) report | every node | it responds, but has stalled | needs a probe |
+//!
+//! The definitions differ on purpose, because a mistake has a different cost for each decision. The leader needs proof
+//! before it gives a node a vote or the leadership, and proof of the opposite before it gives up on one. Other nodes
+//! get no acks, so they assume that a node is up until something contradicts that.
+//!
+//! The replicated verdict, [`Node::live`](crate::state::Node::live), follows from [`NodeLiveness::fault`].
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{
+    limits::{FOLLOWER_LOG_HOLD_TIMEOUT, NODE_UP_TIMEOUT, PROBE_INTERVAL},
+    probes::ProbedNode,
+    raft_handle::RaftHandle,
+};
+use crate::{
+    net::{Liveness, ProgressReport},
+    raft::NodeId,
+};
+
+/// Shortens `node_timeout` for a node whose connections have closed, because a dead process cannot merely be slow.
+/// Its sessions then expire at most 5 s late, even with an election in between.
+const KILLED_NODE_TIMEOUT_DIVISOR: u32 = 3;
+
+/// What this node knows about another at one moment.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeLiveness {
+    /// Time since the last ack. `None` if this node does not lead, or has had none in its term.
+    since_ack: Option<Duration>,
+    /// `None` until the first probe has finished.
+    probe: Option<ProbedNode>,
+    connections: Liveness,
+}
+
+/// What a single source says.
+impl NodeLiveness {
+    pub fn acks_heartbeats(&self) -> bool {
+        self.since_ack.is_some_and(|age| age < NODE_UP_TIMEOUT)
+    }
+
+    /// Time since the last ack, but at most `watched_for`: a node is not blamed for the time before that.
+    pub fn silent_for(&self, watched_for: Duration) -> Duration {
+        self.since_ack.map_or(watched_for, |age| age.min(watched_for))
+    }
+
+    /// True if the leader keeps the log entries that the node lacks.
+    pub fn holds_log(&self) -> bool {
+        self.since_ack.is_some_and(|age| age < FOLLOWER_LOG_HOLD_TIMEOUT)
+    }
+
+    /// Until its first probe has finished, a node neither passes nor fails.
+    pub fn passes_probes(&self) -> bool {
+        self.probe.as_ref().is_some_and(ProbedNode::responds)
+    }
+
+    pub fn fails_probes(&self) -> bool {
+        self.probe.is_some() && !self.passes_probes()
+    }
+
+    pub fn is_disconnected(&self) -> bool {
+        self.connections.is_gone()
+    }
+
+    fn report(&self) -> Option<&ProgressReport> {
+        self.probe.as_ref()?.report()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.report().is_some_and(|report| report.stall.is_some())
+    }
+}
+
+/// What the sources say together.
+impl NodeLiveness {
+    /// For the leader's membership changes: the node may get a vote, and counts towards a majority.
+    pub fn is_proven_up(&self) -> bool {
+        self.acks_heartbeats() && !self.is_stalled()
+    }
+
+    /// For a node's decisions about its own exit and readiness. A node that has just returned sends frames before the
+    /// next probe reaches it.
+    pub fn is_presumed_up(&self) -> bool {
+        let is_heard = self.connections.heard.is_some_and(|heard| heard < PROBE_INTERVAL * 2);
+        !self.is_disconnected() && (is_heard || !self.fails_probes()) && !self.is_stalled()
+    }
+
+    /// For forgetting a learner. One that receives a long snapshot sends no acks, but passes probes.
+    pub fn is_unreachable(&self) -> bool {
+        !self.acks_heartbeats() && self.fails_probes()
+    }
+
+    /// True if the node disconnected after its last ack. It was then killed or is restarting, rather than merely slow.
+    pub fn seems_killed(&self) -> bool {
+        self.is_disconnected() && self.since_ack.is_none_or(|age| self.connections.gone <= Some(age))
+    }
+
+    /// For a leadership transfer, which would stall all writes if the node was killed since its last ack.
+    pub fn can_take_over(&self) -> bool {
+        self.acks_heartbeats() && !self.seems_killed()
+    }
+
+    /// Why the leader declares the node's incarnation down, which it has watched for `watched_for`.
+    pub fn fault(&self, node_timeout: Duration, watched_for: Duration) -> Option<&'static str> {
+        // A stalled node still acks heartbeats, but cannot commit the loss of the clients that it released.
+        let has_given_up = self.report().is_some_and(|report| {
+            report.has_released_clients && report.stall.as_ref().is_some_and(|stall| stall.age >= node_timeout)
+        });
+        if has_given_up {
+            return Some("has stalled");
+        }
+        let timeout = if self.seems_killed() { node_timeout / KILLED_NODE_TIMEOUT_DIVISOR } else { node_timeout };
+        (self.silent_for(watched_for) >= timeout).then_some("does not respond")
+    }
+}
+
+impl RaftHandle {
+    pub fn liveness(&self, node: NodeId) -> NodeLiveness {
+        self.liveness_with_ack(node, self.last_response_of(node))
+    }
+
+    /// Like [`Self::liveness`], or `None` if this node no longer leads in `term`. A leader forgets all acks when it
+    /// steps down, which can happen at any moment and must not be mistaken for silence.
+    pub fn liveness_in_term(&self, term: u64) -> Option<impl Fn(NodeId) -> NodeLiveness> {
+        let responses = self.last_responses(term)?;
+        Some(move |node| self.liveness_with_ack(node, responses.get(&node).copied()))
+    }
+
+    fn liveness_with_ack(&self, node: NodeId, ack: Option<Instant>) -> NodeLiveness {
+        let connections = self.connections.get(node);
+        NodeLiveness { since_ack: ack.map(|at| at.elapsed()), probe: self.probes.of(node), connections }
+    }
+}
+
+#[cfg(test)]
+mod tests;
