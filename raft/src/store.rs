@@ -483,7 +483,7 @@ impl Store {
         if recorded.is_some_and(|at| at.elapsed() < RECORDED_CONTACT_AGE_MAX) {
             return recorded;
         }
-        self.0.consensus.last_cluster_contact().max(recorded)
+        self.0.consensus.last_quorum_contact().max(recorded)
     }
 
     /// If this node leads, transfers leadership to the most caught-up voter that may lead, if there is one.

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::{
     limits::{FOLLOWER_LOG_HOLD_TIMEOUT, NODE_UP_TIMEOUT, PROBE_INTERVAL},
+    majority,
     probes::ProbedNode,
     raft_handle::RaftHandle,
 };
@@ -137,6 +138,40 @@ impl RaftHandle {
     fn liveness_with_ack(&self, node: NodeId, ack: Option<Instant>) -> NodeLiveness {
         let connections = self.connections.get(node);
         NodeLiveness { since_ack: ack.map(|at| at.elapsed()), probe: self.probes.of(node), connections }
+    }
+}
+
+/// The liveness of the quorum. Failed probes alone do not prove that it is lost, because this node may be cut off. That
+/// takes a witness: another node that reports a wait for its link.
+impl RaftHandle {
+    /// When a leader was last known to have a quorum. A leader without one keeps sending heartbeats, so on other nodes
+    /// this may be earlier than [`Self::last_cluster_contact`].
+    pub fn last_quorum_contact(&self) -> Option<Instant> {
+        let contact = self.last_cluster_contact()?;
+        if self.may_reach_majority() {
+            return Some(contact);
+        }
+        let leader_wait = self.newest_leader().and_then(|(leader, term)| {
+            let report = self.probes.of(leader)?.last_report?;
+            (report.term == term).then_some(report.ages.link)
+        });
+        let waiting_since = leader_wait.and_then(|wait| Instant::now().checked_sub(wait));
+        Some(waiting_since.map_or(contact, |since| since.min(contact)))
+    }
+
+    /// True if too few voters respond, and the members that do respond are waiting as well.
+    pub fn is_quorum_lost(&self) -> bool {
+        if self.may_reach_majority() {
+            return false;
+        }
+        let probed = self.probes.all();
+        let witnesses = probed.values().filter_map(ProbedNode::report).filter(|report| report.has_started);
+        witnesses.map(|report| report.ages.link).min().is_some_and(|wait| wait >= NODE_UP_TIMEOUT)
+    }
+
+    fn may_reach_majority(&self) -> bool {
+        let voters = self.voters();
+        voters.iter().filter(|(id, _)| !self.liveness(*id).fails_probes()).count() >= majority(voters.len())
     }
 }
 

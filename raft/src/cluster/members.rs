@@ -465,7 +465,8 @@ impl MembershipManager {
         // Until this node has declared that it takes votes, the leader would advise it like an ordinary learner.
         let is_undeclared =
             self.takes_votes && !self.replica.read(|state| state.availabilities().contains_key(&self.node));
-        if self.consensus.is_voter(self.node) || is_undeclared {
+        // A leader without a quorum pauses its heartbeats, and would blame the silence on this node.
+        if self.consensus.is_voter(self.node) || is_undeclared || self.consensus.is_quorum_lost() {
             return self.clear_learner_note();
         }
         if let Ok(members) = self.list_via_leader(MEMBER_LIST_TIMEOUT).await {

@@ -155,7 +155,7 @@ impl ClusterTimers {
     /// Updates and returns `last_contact`. It never goes back, because a node that has just become leader or follower
     /// has had no contact in its new role yet.
     fn refresh_last_contact(&self) -> Option<Instant> {
-        let contact = self.consensus.last_cluster_contact().max(*self.last_contact.borrow());
+        let contact = self.consensus.last_quorum_contact().max(*self.last_contact.borrow());
         self.last_contact.send_replace(contact);
         contact
     }

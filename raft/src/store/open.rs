@@ -238,6 +238,6 @@ impl ClusterView for PeerClusterView {
     }
 
     fn has_quorum(&self) -> bool {
-        self.consensus.last_cluster_contact().is_some_and(|at| at.elapsed() < LOST_CLUSTER_TIMEOUT)
+        self.consensus.last_quorum_contact().is_some_and(|at| at.elapsed() < LOST_CLUSTER_TIMEOUT)
     }
 }

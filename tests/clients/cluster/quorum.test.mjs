@@ -2,8 +2,10 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
+import { adminOf, moim } from "../harness/cli.mjs";
 import { Client, unique } from "../harness/client.mjs";
 import { withCluster } from "../harness/cluster.mjs";
+import { Fleet } from "../harness/fleet.mjs";
 import { http } from "../harness/http.mjs";
 import { eventually } from "../harness/wait.mjs";
 
@@ -68,6 +70,31 @@ test(
     });
   }),
 );
+
+for (const role of ["leader", "follower"]) {
+  test(
+    `a spare and the surviving ${role} give the same diagnosis of a lost quorum`,
+    withCluster({}, async ({ cluster }) => {
+      const [spare] = await new Fleet(cluster).launch(1);
+      const leader = await cluster.leader();
+      const survivor = role === "leader" ? leader : cluster.others(leader).find((node) => node !== spare);
+      await Promise.all(cluster.others(survivor).map((node) => node !== spare && node.kill9()));
+      // A leader without a quorum pauses its heartbeats for only 2 s at a time.
+      await eventually("the spare has not taken a heartbeat for a quorum", async () => {
+        const { text } = await http(spare.admin, "/readyz?verbose");
+        return Number(text.match(/^isolated: .* for (\d+) ms/m)?.[1]) > 5000;
+      });
+      for (const via of [spare, survivor]) {
+        const status = await moim(["status", ...adminOf(via)], { code: 1 });
+        assert.match(status, /no leader with a quorum now.*moim node recover/);
+        assert.doesNotMatch(status, /\*|firewall|heard from|is not a voter/);
+        assert.match(await moim(["node", "list", ...adminOf(via)]), /no leader with a quorum now/);
+        const { leader, nodes } = await cluster.admin(via, "/v1/cluster");
+        assert.deepEqual([leader, ...nodes.map(({ stall }) => stall)], Array(5).fill(null));
+      }
+    }),
+  );
+}
 
 test(
   "a transfer of leadership to a dead node is refused",

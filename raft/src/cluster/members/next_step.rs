@@ -242,7 +242,10 @@ impl MembershipView {
             return Err(format!("{name} was removed"));
         }
         if !self.is_up(id) {
-            return Err(format!("{name} has not been heard from for {} s", member.silent_for.as_secs()));
+            return Err(match member.silent_for.as_secs() {
+                0 => format!("{name} has stalled, or has not responded to this leader yet"),
+                seconds => format!("{name} has not been heard from for {seconds} s"),
+            });
         }
         if !member.started {
             return Err(format!(

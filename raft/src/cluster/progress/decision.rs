@@ -39,6 +39,8 @@ pub struct Sample {
     pub leads: bool,
     /// True if the node has recent contact with a leader that has a quorum.
     pub has_contact: bool,
+    /// True if the other nodes are waiting for a quorum too, so that the link is not to blame.
+    pub is_quorum_lost: bool,
     /// Names of the nodes that `ages.link` is waiting for.
     pub awaited: Vec<String>,
     pub latency: Latency,
@@ -165,8 +167,9 @@ impl Sample {
     fn stall(&self) -> Option<Stall> {
         let stall_if_over =
             |cause, age, limit, peers: &[String]| (age >= limit).then(|| Stall { cause, age, peers: peers.to_vec() });
+        let link_age = if self.is_quorum_lost { Duration::ZERO } else { self.ages.link };
         stall_if_over(StallCause::Disk, self.ages.sync, DISK_STALL_AGE, &[])
-            .or_else(|| stall_if_over(StallCause::Link, self.ages.link, self.link_stall_age(), &self.awaited))
+            .or_else(|| stall_if_over(StallCause::Link, link_age, self.link_stall_age(), &self.awaited))
             .or_else(|| self.inbound_stall())
             .or_else(|| stall_if_over(StallCause::Apply, self.ages.apply, APPLY_STALL_AGE, &[]))
     }

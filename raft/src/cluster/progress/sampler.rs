@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        limits::{LINK_STALL_AGE, READY_WITHOUT_LEADER_TIMEOUT},
+        limits::{LINK_STALL_AGE, NO_QUORUM_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
         raft_handle::RaftHandle,
     },
     net::PendingAges,
@@ -26,6 +26,7 @@ pub struct Sampler {
     last_contact: Instant,
     /// When a disk was last slow enough to explain a stalled link. The link is not blamed for earlier delays.
     last_slow_sync: Instant,
+    last_without_quorum: Option<Instant>,
     /// On a leader, entries waiting for a quorum. On other nodes, committed entries that have not arrived yet.
     in_transit: EntryAges,
     unapplied: EntryAges,
@@ -34,9 +35,16 @@ pub struct Sampler {
 impl Sampler {
     pub fn new() -> Self {
         let now = Instant::now();
-        let in_transit = EntryAges::default();
-        let unapplied = EntryAges::default();
-        Self { leader: None, term: 0, leader_since: now, last_contact: now, last_slow_sync: now, in_transit, unapplied }
+        Self {
+            leader: None,
+            term: 0,
+            leader_since: now,
+            last_contact: now,
+            last_slow_sync: now,
+            last_without_quorum: None,
+            in_transit: EntryAges::default(),
+            unapplied: EntryAges::default(),
+        }
     }
 
     pub fn term(&self) -> u64 {
@@ -69,10 +77,15 @@ impl Sampler {
             // Time without any contact with the cluster also counts as a delay of the link.
             ages.link = not_explained_by_disks.max(silence);
         }
+        if consensus.is_quorum_lost() {
+            self.last_without_quorum = Some(now);
+        }
         Sample {
             ages,
             leads,
             has_contact: silence < READY_WITHOUT_LEADER_TIMEOUT,
+            // A voter that returns passes probes before it takes part in a quorum.
+            is_quorum_lost: self.last_without_quorum.is_some_and(|at| now - at < NO_QUORUM_TIMEOUT),
             awaited: self.awaited_nodes(consensus, leads),
             latency,
             voters: consensus.voters().len(),
@@ -89,7 +102,7 @@ impl Sampler {
             self.last_contact = now;
             self.in_transit = EntryAges::default();
         }
-        if let Some(contact) = consensus.last_cluster_contact() {
+        if let Some(contact) = consensus.last_quorum_contact() {
             self.last_contact = self.last_contact.max(contact);
         }
     }

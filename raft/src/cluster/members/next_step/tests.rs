@@ -137,6 +137,7 @@ fn a_vacancy_is_filled_by_the_first_learner_that_is_fit() {
             |member| MemberStatus { up: false, silent_for: Duration::from_secs(3), ..member },
             "not been heard from for 3 s",
         ),
+        (|member| MemberStatus { up: false, ..member }, "has stalled"),
         (|member| MemberStatus { started: false, ..member }, "not started"),
     ];
     for (make_unfit, why) in faults_and_reasons {

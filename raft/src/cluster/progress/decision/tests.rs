@@ -186,3 +186,15 @@ fn the_backlog_at_the_end_of_a_common_stall_disconnects_nobody() {
     let progress = run(&mut history, FOLLOWER, 1.0, followers_have_backlog);
     assert!(progress.is_cluster_slow && progress.cut_off_for.is_zero());
 }
+
+#[test]
+fn a_lost_quorum_is_not_blamed_on_the_link() {
+    let lost_quorum = |sample: &mut Sample, age| {
+        cut_off(sample, age);
+        sample.is_quorum_lost = true;
+    };
+    for leads in [LEADER, FOLLOWER] {
+        assert!(after(leads, 5.0, cut_off).stall.is_some());
+        assert_eq!(after(leads, 5.0, lost_quorum), Progress::default());
+    }
+}
