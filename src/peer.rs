@@ -11,7 +11,7 @@ mod message;
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use moim_raft::{NodeId, Store, codec, state::Node};
+use moim_raft::{NodeId, Store, codec, internal, state::Node};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
@@ -40,8 +40,7 @@ impl std::error::Error for PeerSendError {}
 
 /// The other nodes that the log counts as live.
 pub(crate) fn live_peers(store: &Store) -> Vec<Node> {
-    let nodes = store.read(|state| state.nodes());
-    nodes.into_iter().filter(|node| node.live && node.id != store.node()).collect()
+    store.read(internal::live_nodes).into_iter().filter(|node| node.id != store.node()).collect()
 }
 
 /// Sends a request to another node. Returns `None` on a timeout, or if this version cannot read the response.

@@ -65,8 +65,12 @@ pub fn is_leaving(store: &Store, node: NodeId) -> bool {
     store.is_leaving(node)
 }
 
-pub fn forgotten_nodes(store: &Store) -> Vec<Node> {
-    store.forgotten_nodes()
+pub fn forgotten_nodes(store: &Store, limit: usize) -> Vec<Node> {
+    store.forgotten_nodes(limit)
+}
+
+pub fn live_nodes(state: &State) -> Vec<Node> {
+    state.live_nodes()
 }
 
 /// The age of the oldest item of the feed, for a player that has completely played the first `played_items`.

@@ -59,17 +59,17 @@ mod room;
 pub(crate) mod session;
 pub(crate) mod user;
 
-use std::ops::Range;
+use std::{cell::OnceCell, ops::Range};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use cluster::totals;
 pub use cluster::{
     clock_shifts::{self, Shifts},
     node_incarnations::Node,
     outbox::Outbox,
     predecessor_clusters::Predecessor,
 };
+use cluster::{node_index::NodeIndex, totals};
 pub use command_cost::Growth;
 use command_events::EventFacts;
 pub use message::{
@@ -153,6 +153,7 @@ pub struct State {
     newest_cache: NewestMessageCache,
     activity_cache: ActivityCache,
     online_counts: OnlineCounts,
+    node_index: OnceCell<NodeIndex>,
     /// Reusable buffer for encoding values, whose length is not known in advance.
     scratch: Vec<u8>,
 }
@@ -176,6 +177,7 @@ impl Default for State {
             newest_cache: NewestMessageCache::default(),
             activity_cache: ActivityCache::default(),
             online_counts: OnlineCounts::default(),
+            node_index: OnceCell::new(),
             scratch: Vec::new(),
         }
     }

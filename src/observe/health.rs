@@ -220,8 +220,7 @@ impl NodeHealth {
     /// True if the cluster has a quorum and other live nodes, as far as this node knows.
     pub(crate) fn is_in_contact_with_live_peers(&self) -> bool {
         let store = &self.0.store;
-        !self.is_leader_silent()
-            && store.read(|state| state.nodes().iter().any(|node| node.live && node.id != store.node()))
+        !self.is_leader_silent() && store.read(internal::live_nodes).iter().any(|node| node.id != store.node())
     }
 
     /// Time since the last contact with a leader that has a quorum, or `None` if there has been none.

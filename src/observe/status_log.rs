@@ -36,8 +36,8 @@ impl ClusterStatusLogger {
         let status = store.status();
         let name = |id| status.peers.iter().find(|(peer, _)| *peer == id).map(|(_, peer)| peer.name.clone());
         let leader = health::recently_seen_leader(&status).and_then(name).map(|name| (name, status.term));
-        let nodes = store.read(|state| state.nodes());
-        let others = nodes.iter().filter(|node| node.id != status.node && !node.removed);
+        let nodes = moim_raft::internal::member_nodes(store);
+        let others = nodes.iter().filter(|node| node.id != status.node);
         let reason = health.not_ready_reasons().into_iter().next().or_else(|| health.withdrawal());
         let now = ClusterStatusSnapshot {
             not_ready: reason.map(|reason| (reason.word, reason.why)),

@@ -214,7 +214,14 @@ impl MembershipManager {
         tokio::time::sleep_until(since + warm_up).await;
 
         self.track_members(Instant::now());
-        let Some((view, config_id)) = self.view_if_leader() else { return Ok(FromLeader::not_leader()) };
+        let Some((mut view, config_id)) = self.view_if_leader() else { return Ok(FromLeader::not_leader()) };
+        if let MembershipChange::Remove { node: id } | MembershipChange::Replace { old: id, .. } = *change
+            && !view.members.contains_key(&id)
+            && let Some(former_member) = self.replica.read(|state| state.node(id))
+        {
+            let ids = if former_member.removed { &mut view.removed } else { &mut view.forgotten };
+            ids.insert(id);
+        }
         if view.expected_voters.is_none() {
             // The expected number of voters defaults to the current one, so store it before a change alters that.
             self.execute_step(&view, config_id, MembershipStep::SetExpected(view.voters().len() as u64)).await?;
@@ -385,9 +392,9 @@ impl MembershipManager {
                 me: self.node,
                 may_forget: self.may_forget(state, voter_sets.iter().flatten().copied()),
                 voter_sets,
-                forgotten: state.nodes().iter().map(|node| node.id).filter(|id| !members.contains_key(id)).collect(),
+                forgotten: BTreeSet::new(),
+                removed: members.keys().copied().filter(|id| state.is_removed(*id)).collect(),
                 members,
-                removed: state.removed_nodes(),
                 expected_voters: state.expected_voters(),
                 draining: state.drain_token().map(|held| held.node),
                 replace_after: self.replace_after,

@@ -247,8 +247,8 @@ impl ClusterTimers {
 
     fn declare_nodes_down(&self, leading: &mut LeaderTimers, now: Instant) {
         let Some(liveness_of) = self.consensus.liveness_in_term(leading.term) else { return };
-        let mut others = self.replica.read(|state| state.nodes());
-        others.retain(|node| node.live && node.id != self.local.node());
+        let mut others = self.replica.read(|state| state.live_nodes());
+        others.retain(|node| node.id != self.local.node());
         leading.incarnations.set_holding(others.iter().map(|node| (node.id, node.incarnation)), now);
         for node in others {
             let watched_for = leading.incarnations.held_for(&(node.id, node.incarnation), now);

@@ -10,6 +10,7 @@ mod compaction_requests;
 mod declared_limits;
 pub(crate) mod limit_schedule;
 pub(super) mod node_incarnations;
+pub(super) mod node_index;
 pub(super) mod outbox;
 pub(super) mod predecessor_clusters;
 mod skipped_positions;

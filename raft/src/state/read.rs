@@ -31,15 +31,17 @@ impl State {
         self.get_row(&keys::node_row_key(id))
     }
 
-    /// All nodes that were not removed, by id.
+    /// All nodes that were not removed, by id. This reads the record of every node that was ever a member.
     pub fn nodes(&self) -> Vec<Node> {
-        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_state_value_or_panic::<Node>(&value));
-        nodes.filter(|node| !node.removed).collect()
+        self.node_records().filter(|node| !node.removed).collect()
     }
 
     pub fn removed_nodes(&self) -> BTreeSet<NodeId> {
-        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_state_value_or_panic::<Node>(&value));
-        nodes.filter(|node| node.removed).map(|node| node.id).collect()
+        self.node_records().filter(|node| node.removed).map(|node| node.id).collect()
+    }
+
+    pub(super) fn node_records(&self) -> impl Iterator<Item = Node> {
+        self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_state_value_or_panic(&value))
     }
 
     pub fn is_removed(&self, id: NodeId) -> bool {

@@ -1,8 +1,6 @@
 //! The store's methods for moving this node's vote to a spare, and for listing current and forgotten members. See
 //! [`crate::cluster::members`].
 
-use std::cmp::Reverse;
-
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::Store;
@@ -45,9 +43,8 @@ impl Store {
 
     /// The current members' records. The state also keeps those of forgotten nodes.
     pub(crate) fn member_nodes(&self) -> Vec<Node> {
-        let mut nodes = self.read(|state| state.nodes());
-        nodes.retain(|node| self.0.consensus.member_by_id(node.id).is_some());
-        nodes
+        let members = self.0.consensus.members();
+        self.read(|state| members.iter().filter_map(|(id, _)| state.node(*id)).filter(|node| !node.removed).collect())
     }
 
     /// True if a node has begun or finished shutting down since its last start.
@@ -55,11 +52,10 @@ impl Store {
         self.read(|state| state.availabilities().remove(&node)) == Some(Availability::Leaving)
     }
 
-    /// The former members that may rejoin with their data, most recently departed first.
-    pub(crate) fn forgotten_nodes(&self) -> Vec<Node> {
-        let mut nodes = self.read(|state| state.nodes());
-        nodes.retain(|node| !node.live && self.0.consensus.member_by_id(node.id).is_none());
-        nodes.sort_by_key(|node| Reverse(node.ended_at(node.incarnation)));
-        nodes
+    /// Up to `limit` former members that may rejoin with their data, most recently departed first.
+    pub(crate) fn forgotten_nodes(&self, limit: usize) -> Vec<Node> {
+        let members = self.0.consensus.members();
+        let is_forgotten = |node: &Node| members.iter().all(|(id, _)| *id != node.id);
+        self.read(|state| state.down_nodes().filter(is_forgotten).take(limit).collect())
     }
 }

@@ -16,7 +16,7 @@ impl ForgottenNode {
     const LISTED_MAX: usize = 10;
 
     pub fn list(store: &Store) -> Vec<Self> {
-        let nodes = internal::forgotten_nodes(store).into_iter().take(Self::LISTED_MAX);
+        let nodes = internal::forgotten_nodes(store, Self::LISTED_MAX).into_iter();
         nodes.map(|node| Self { id: node.id.to_string(), name: node.info.name }).collect()
     }
 

@@ -59,6 +59,7 @@ pub struct ClusterReport {
 }
 
 struct StoredStatus {
+    /// The records of the nodes that the status names.
     nodes: Vec<state::Node>,
     drain: Option<state::DrainToken>,
     position: u64,
@@ -76,11 +77,12 @@ pub async fn cluster_status(
     let members = cluster_peers_by_id(&status, this_node);
     let reports = node_reports::fetch_node_reports(&read.node, members.keys().copied()).await;
     // Read the state last, so that it is at least as new as the nodes' reports.
-    let response = read.read_state(|state| StoredStatus {
-        nodes: state.nodes(),
-        drain: state.drain_token(),
-        position: state.position().0,
-        deploy: DeploySummary::of(state),
+    let response = read.read_state(|state| {
+        let drain = state.drain_token();
+        let compared = status.diverged.iter().flat_map(|divergence| &divergence.hashes).map(|(id, _)| *id);
+        let named = members.keys().copied().chain(drain.as_ref().map(|held| held.node)).chain(compared);
+        let nodes = named.filter_map(|id| state.node(id)).filter(|node| !node.removed).collect();
+        StoredStatus { nodes, drain, position: state.position().0, deploy: DeploySummary::of(state) }
     });
     // Count only starts since this process began, because repeated rolling restarts are not a crash loop.
     let crash_loop_window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);

@@ -218,10 +218,13 @@ pub async fn remove_node(
     PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
     let members = fetch_members_from_leader(&node).await?;
-    let forgotten = forgotten_members(&node);
     let no_preference = |_: &Member| true;
+    let forgotten;
     let member = match find_cluster_member(&members, &name, no_preference) {
-        Err(e) if e.status == StatusCode::NOT_FOUND => find_cluster_member(&forgotten, &name, no_preference)?,
+        Err(e) if e.status == StatusCode::NOT_FOUND => {
+            forgotten = forgotten_members(&node);
+            find_cluster_member(&forgotten, &name, no_preference)?
+        }
         result => result?,
     };
     change_cluster_membership(&node, &MembershipChange::Remove { node: member.node }).await?;
@@ -234,7 +237,7 @@ fn forgotten_members(node: &Node) -> Vec<Member> {
         let peer = Peer { name: forgotten.info.name, addr: forgotten.info.peer };
         Member { node: forgotten.id, peer, voter: false, lag: None, silent_ms: u64::MAX, note: None }
     };
-    internal::forgotten_nodes(&node.store).into_iter().map(as_member).collect()
+    internal::forgotten_nodes(&node.store, usize::MAX).into_iter().map(as_member).collect()
 }
 
 async fn change_cluster_membership(node: &Node, change: &MembershipChange) -> Result<(), AdminFailure> {

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use moim_raft::{
     NodeId,
     command::{Namespace, Room, Sid, User},
-    level,
+    internal, level,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -181,7 +181,7 @@ impl EmitRequest {
             self.args.push(server_events::to_raw_json(&Value::Null));
         }
 
-        let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);
+        let live = chat.store.read(internal::live_nodes).into_iter();
         let sends = live.map(|node| {
             let emit = self.clone();
             async move {

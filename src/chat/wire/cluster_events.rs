@@ -1,7 +1,5 @@
 //! Encodes the cluster's events as JSON, for `/v1/events` and the webhook.
 
-use std::collections::HashMap;
-
 use moim_raft::{
     NodeId, Store,
     command::{
@@ -18,13 +16,17 @@ pub const GAP_JSON: &str = r#"{"why":"events between the last one and the next a
 
 /// Encodes events using the nodes' current names.
 pub struct ClusterEventEncoder {
-    node_names: HashMap<NodeId, String>,
+    store: Store,
 }
 
 impl ClusterEventEncoder {
     pub fn new(store: &Store) -> Self {
-        let nodes = store.read(|state| state.nodes());
-        Self { node_names: nodes.into_iter().map(|node| (node.id, node.info.name)).collect() }
+        Self { store: store.clone() }
+    }
+
+    fn node_name(&self, id: NodeId) -> String {
+        let node = self.store.read(|state| state.node(id)).filter(|node| !node.removed);
+        node.map_or_else(|| id.to_string(), |node| node.info.name)
     }
 
     /// The event's data. Messages and their changes look as they do for clients, with the namespace added in front. A
@@ -36,7 +38,7 @@ impl ClusterEventEncoder {
     /// Arms that encode a message or its change return complete JSON. The others get `at` and `moim` added at the end.
     fn kind_json(&self, event: &ClusterEvent, kind: &Kind, metadata: BackendMetadata) -> String {
         let ClusterEvent { position, at, .. } = event;
-        let node_name = |node: &NodeId| self.node_names.get(node).cloned().unwrap_or_else(|| node.to_string());
+        let node_name = |node: &NodeId| self.node_name(*node);
         let message_json = |ns, room, entry, reactions: &Reactions| {
             server_events::encode_message(Some(ns), metadata, room, entry, reactions).to_string()
         };

@@ -97,7 +97,7 @@ impl SuccessorSettings {
     /// Checks that the leader would accept a new name.
     fn check_name(&self, node: &Node) -> Result<(), String> {
         let Some(name) = self.written.get("name").filter(|name| **name != node.config.name) else { return Ok(()) };
-        if node.store.read(|state| state.nodes()).iter().any(|other| other.live && other.info.name == *name) {
+        if node.store.read(moim_raft::internal::live_nodes).iter().any(|other| other.info.name == *name) {
             Err(format!("another running node is named {name}; choose another --name"))
         } else {
             Ok(())

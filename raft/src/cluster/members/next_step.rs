@@ -34,7 +34,7 @@ pub(super) struct MembershipView {
     pub members: BTreeMap<NodeId, MemberStatus>,
     /// Ids that may never be used again. Any that are still members have to leave.
     pub removed: BTreeSet<NodeId>,
-    /// Former members that may join again.
+    /// Former members that may join again. Both sets omit a former member, unless an operator's change names it.
     pub forgotten: BTreeSet<NodeId>,
     /// False if forgetting an outdated learner would let the cluster's level rise, and so prevent a rollback.
     pub may_forget: bool,

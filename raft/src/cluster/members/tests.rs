@@ -12,9 +12,10 @@ use openraft::{EntryPayload, Membership};
 use tokio::sync::oneshot;
 
 use crate::{
-    command::Command,
+    codec,
+    command::{Batch, Command, NodeInfo},
     error::Error,
-    raft::{NodeId, Peer},
+    raft::{EncodedBatch, NodeId, Peer},
     store::Store,
     test_cluster::{InProcessCluster, wait_until},
 };
@@ -207,4 +208,35 @@ async fn halt_raft(store: &Store) -> mpsc::Sender<()> {
     store.membership_manager().consensus.raft.external_request(halt).await.unwrap();
     is_halted.await.unwrap();
     release
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_node_does_not_read_the_records_of_forgotten_nodes() {
+    const FORGOTTEN: NodeId = 1000;
+    let (cluster, Roles { leader, .. }) = cluster_with_learner().await;
+    let store = cluster.store(leader);
+    let start_and_end =
+        |node| {
+            let commands = vec![Command::Started(NodeInfo::default()), Command::Down { node, incarnation: 1 }];
+            let batch = Batch { node, incarnation: 1, sequence: 1, stamp: 0, commands };
+            store.membership_manager().consensus.raft.client_write(EncodedBatch(
+                codec::encode_with_envelope(codec::EnvelopeKind::Batch, &batch).unwrap().into(),
+            ))
+        };
+    futures_util::future::try_join_all((1..=FORGOTTEN).map(start_and_end)).await.unwrap();
+    assert_eq!(store.forgotten_nodes(usize::MAX).len(), FORGOTTEN as usize);
+
+    let bytes_read = || store.read(|state| state.kv().cost().read);
+    let before_scan = bytes_read();
+    store.read(|state| state.nodes());
+    let scan_bytes = bytes_read() - before_scan;
+
+    let before = bytes_read();
+    assert_cluster_commits(&cluster, leader).await;
+    assert_eq!(store.read(|state| state.live_nodes()).len(), NODES);
+    assert_eq!(store.member_nodes().len(), NODES);
+    assert_eq!(store.forgotten_nodes(10).len(), 10);
+    assert_eq!(store.members().await.unwrap().len(), NODES);
+    let read = bytes_read() - before;
+    assert!(read < scan_bytes / 2, "{read} bytes were read, and a scan of the nodes reads {scan_bytes}");
 }

@@ -81,7 +81,8 @@ impl State {
             return Err(BatchSkipReason::TooEarly);
         }
         node.sequence = batch.sequence;
-        self.put_node(&node);
+        // Unlike `put_node`, this keeps the index, which does not depend on the sequence.
+        self.put_row(keys::node_row_key(node.id), &node);
         Ok(())
     }
 
@@ -187,6 +188,7 @@ impl State {
     }
 
     fn put_node(&mut self, node: &Node) {
+        self.node_index.take();
         self.put_row(keys::node_row_key(node.id), node);
     }
 
