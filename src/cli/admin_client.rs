@@ -21,7 +21,8 @@ pub use self::{
     cluster_poller::{ClusterPoller, STATUS_POLL_INTERVAL},
     cluster_status::{
         CAUGHT_UP_LAG_ENTRIES_MAX, ClusterStatus, NO_LEADER_TABLE_NOTE, NodeStatus, UpgradeClientImpact,
-        describe_upgrade_outcome, is_stopped_learner, no_quorum_reason, node_readiness,
+        describe_upgrade_outcome, find_node, is_stopped_learner, no_quorum_reason, node_action_path, node_names,
+        node_readiness,
     },
 };
 use super::{
@@ -229,14 +230,14 @@ impl AdminClient {
     pub async fn request_plan(
         &self,
         cluster: &ClusterStatus,
-        name: &str,
+        node: &NodeStatus,
         in_place: bool,
     ) -> Result<Option<FullNodePlan>, CliError> {
         #[derive(serde::Deserialize)]
         struct PreflightResponse {
             plan: Option<FullNodePlan>,
         }
-        let path = format!("/v1/nodes/{name}/check");
+        let path = node_action_path(cluster, node, "check");
         let body = serde_json::json!({ "in_place": in_place });
         match self.send_change_request::<PreflightResponse>(Method::POST, &path, Some(&body)).await {
             // An older version has no preflight route, and its 404 arrives here as `Usage`.
@@ -253,8 +254,8 @@ impl AdminClient {
     }
 
     /// Requests an upgrade in place. The node responds once it has paused its clients.
-    pub async fn request_upgrade(&self, name: &str) -> Result<Value, CliError> {
-        let path = format!("/v1/nodes/{name}/upgrade");
+    pub async fn request_upgrade(&self, cluster: &ClusterStatus, node: &NodeStatus) -> Result<Value, CliError> {
+        let path = node_action_path(cluster, node, "upgrade");
         let response = self.send_with_failover(Method::POST, &path, Bytes::new(), UPGRADE_REQUEST_TIMEOUT).await?;
         Self::read_change_response(&Method::POST, &path, response)
     }

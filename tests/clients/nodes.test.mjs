@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { renameSync, rmSync } from "node:fs";
 import { promisify } from "node:util";
+import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
@@ -42,6 +43,28 @@ test("a node whose disk is lost takes its old place under a new id, and clients 
     t.diagnostic(load.ledger.report());
     assert.deepEqual(wrong, []);
     await cluster.stateHashes();
+  }));
+
+test("node actions reach the running one of two members that share a name, and accept an id",
+  withCluster({}, async ({ cluster }) => {
+    const lost = await cluster.follower();
+    const [via, other] = cluster.others(lost);
+    const [dead] = await rowOf(cluster, via, lost.name);
+    await lost.kill9();
+    rmSync(lost.data, { recursive: true });
+    lost.start();
+    const { id } = await eventually("the new node has started", async () =>
+      (await cluster.admin(via, "/v1/cluster")).nodes.find(({ role, live }) => role === "learner" && live));
+    const post = async (path, body) => (await http(via.admin, path, { method: "POST", body })).status;
+    await eventually("the name means the new node", async () => (await post(`/v1/nodes/${lost.name}/check`)) === 200);
+    assert.equal(await post(`/v1/nodes/${dead.id}/check`), 503);
+    for (const node of [id, lost.name]) {
+      await moim(["drain", node, ...adminOf(via)]);
+      assert.match((await http(lost.admin, "/readyz")).text, /draining/);
+      await moim(["undrain", node, ...adminOf(via)]);
+    }
+    const [follower] = await rowOf(cluster, via, ((await cluster.leader()) === via ? other : via).name);
+    assert.equal(await post("/v1/cluster/leader", { node: follower.id }), 200);
   }));
 
 test("a node that was started before its disk was mounted comes back as it was, and nothing else stays",

@@ -158,6 +158,12 @@ impl NodeStatus {
         self.role == "voter"
     }
 
+    /// The name, or the id if one of `nodes` shares that name. Older versions accept only names in node actions.
+    pub(crate) fn name_or_id(&self, nodes: &[Self]) -> &str {
+        let is_shared = nodes.iter().any(|other| other.name == self.name && other.id != self.id);
+        if is_shared { &self.id } else { &self.name }
+    }
+
     /// True if the node is ready, or has withdrawn: it runs, but leaves new clients to other nodes.
     pub fn is_operational(&self) -> bool {
         self.ready == Some(true) || self.service.as_ref().is_some_and(|service| service.withdrawn)

@@ -28,8 +28,7 @@ fn plan_replacements(nodes: &[NodeStatus]) -> Vec<(usize, String)> {
         if candidates().any(|new| new.name == old.name) {
             replacements.push((index, format!("moim node replace {}", old.name)));
         } else if let Some(new) = spares.next() {
-            let is_ambiguous = nodes.iter().filter(|node| node.name == new.name).count() > 1;
-            let by = if is_ambiguous { &new.id } else { &new.name };
+            let by = new.name_or_id(nodes);
             replacements.push((index, format!("moim node replace {} --by {by}", old.name)));
         }
     }

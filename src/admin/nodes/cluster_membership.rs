@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
-    Error, Member, MembershipChange, NodeId,
+    Error, Member, MembershipChange, NodeId, Store,
     cluster::limits::{NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
     internal,
     raft::Peer,
@@ -98,7 +98,7 @@ fn is_member_up(member: &Member) -> bool {
 
 struct MemberView {
     members: Vec<Member>,
-    /// `None` if no leader has a quorum. `members` is then this node's own list, with a meaningless `silent_ms`.
+    /// `None` if no leader has a quorum. `members` is then this node's own list.
     leader: Option<NodeId>,
 }
 
@@ -108,11 +108,22 @@ async fn member_view(node: &Node) -> MemberView {
     if let (Ok(members), Some(leader)) = (from_leader, health::recently_seen_leader(&status)) {
         return MemberView { members, leader: Some(leader) };
     }
-    let local_view = status.peers.into_iter().map(|(id, peer)| {
-        let voter = status.voters.contains(&id);
-        Member { node: id, peer, voter, lag: None, silent_ms: 0, note: None }
-    });
-    MemberView { members: local_view.collect(), leader: None }
+    MemberView { members: members_as_probed(&node.store), leader: None }
+}
+
+/// The members as this node sees them. One that fails its probes counts as silent.
+fn members_as_probed(store: &Store) -> Vec<Member> {
+    let status = store.status();
+    let member = |(id, peer)| {
+        let silent_ms = if id == status.node || store.responds(id) { 0 } else { u64::MAX };
+        Member { node: id, peer, voter: status.voters.contains(&id), lag: None, silent_ms, note: None }
+    };
+    status.peers.into_iter().map(member).collect()
+}
+
+/// Finds the member that an action is for, without asking the leader. A shared name means the one that is up.
+pub(super) fn find_action_target(node: &Node, name_or_id: &str) -> Result<NodeId, AdminFailure> {
+    Ok(find_cluster_member(&members_as_probed(&node.store), name_or_id, is_member_up)?.node)
 }
 
 /// Waits for an election if necessary. The wait leaves time for a membership change within the CLI's timeout.

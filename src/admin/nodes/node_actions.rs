@@ -8,6 +8,7 @@ use moim_raft::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::cluster_membership::find_action_target;
 use crate::{
     admin::{
         common::{
@@ -42,7 +43,7 @@ pub async fn drain_node(
     PathNameExtractor(name): PathNameExtractor,
     params: QueryParams,
 ) -> Result<MutationResponse, AdminFailure> {
-    let id = node_id_by_name(&node, &name)?;
+    let id = find_action_target(&node, &name)?;
     perform_node_action(&node, id, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
 }
 
@@ -51,7 +52,7 @@ pub async fn undrain_node(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse, AdminFailure> {
-    let id = node_id_by_name(&node, &name)?;
+    let id = find_action_target(&node, &name)?;
     perform_node_action(&node, id, PeerRequest::Undrain).await
 }
 
@@ -60,7 +61,7 @@ pub async fn upgrade_node(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse<NodeUpgradeResponse>, AdminFailure> {
-    let id = node_id_by_name(&node, &name)?;
+    let id = find_action_target(&node, &name)?;
     perform_node_action(&node, id, PeerRequest::Upgrade).await?;
     Ok(MutationResponse::new(NodeUpgradeResponse { admin: node.upgrade.next_admin_address() }))
 }
@@ -71,7 +72,7 @@ pub async fn check_node_settings(
     PathNameExtractor(name): PathNameExtractor,
     JsonBody(PreflightRequest { in_place }): JsonBody<PreflightRequest>,
 ) -> Result<MutationResponse<PreflightResponse>, AdminFailure> {
-    let id = node_id_by_name(&node, &name)?;
+    let id = find_action_target(&node, &name)?;
     let plan = match send_peer_request(&node, id, PeerRequest::Plan { in_place }).await? {
         PeerResponse::Plan(plan) => plan.parse(),
         // An older version makes no plans, so ask it only to check its settings. If it lacks that too, it passes.
@@ -129,15 +130,9 @@ pub async fn transfer_leadership(
     State(node): State<Arc<Node>>,
     JsonBody(body): JsonBody<LeaderTransferRequest>,
 ) -> Result<MutationResponse, AdminFailure> {
-    let to = body.node.map(|name| node_id_by_name(&node, &name)).transpose()?;
+    let to = body.node.map(|name| find_action_target(&node, &name)).transpose()?;
     let leader = health::recently_seen_leader(&node.store.status()).ok_or_else(AdminFailure::no_leader)?;
     perform_node_action(&node, leader, PeerRequest::HandOver { to }).await
-}
-
-fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
-    let members = node.store.status().peers;
-    let id = members.iter().find(|(_, peer)| peer.name == name).map(|(id, _)| *id);
-    id.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
 }
 
 /// Expects the response `Done`. Any other successful response means that the node's version lacks the action.

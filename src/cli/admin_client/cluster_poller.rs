@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use http::Method;
 use serde::de::IgnoredAny;
 
-use super::{AdminClient, ClusterStatus};
+use super::{AdminClient, ClusterStatus, NodeStatus, node_action_path};
 use crate::cli::{CliError, http_request::endpoint::Endpoint};
 
 pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,13 +44,13 @@ impl ClusterPoller {
         self.given.at_address(&self.responder)
     }
 
-    /// Sends an idempotent action, `drain` or `undrain`, for the named node. Retries for a while, including at the
+    /// Sends an idempotent action, `drain` or `undrain`, for a node. Retries for a while, including at the
     /// other given addresses, because a busy node may respond too late.
-    pub async fn send_node_action(&self, name: &str, action: &str) -> Result<(), CliError> {
+    pub async fn send_node_action(&self, node: &NodeStatus, action: &str) -> Result<(), CliError> {
         let mut admin = self.client();
         admin.addresses.extend(self.given.addresses.iter().filter(|address| **address != self.responder).cloned());
         admin
-            .send_idempotent::<IgnoredAny>(Method::POST, &format!("/v1/nodes/{name}/{action}"), Bytes::new())
+            .send_idempotent::<IgnoredAny>(Method::POST, &node_action_path(&self.latest, node, action), Bytes::new())
             .await
             .map(drop)
     }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::cli::{pluralize, terminal::output::sanitize_for_terminal};
+use crate::cli::{CliError, pluralize, terminal::output::sanitize_for_terminal};
 pub use crate::{
     admin::status_types::{ClusterStatus, NodeStatus},
     node::upgrade::UpgradeClientImpact,
@@ -42,6 +42,34 @@ pub fn is_status_of_non_member(json: &[u8]) -> bool {
 pub fn is_unique_admin_address(cluster: &ClusterStatus, address: &str) -> bool {
     let unspecified = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
     !unspecified && cluster.nodes.iter().filter(|node| node.admin.as_deref() == Some(address)).count() == 1
+}
+
+/// Finds a node by id or name. A shared name means the node that responds, as after a lost disk.
+pub fn find_node<'a>(cluster: &'a ClusterStatus, name_or_id: &str) -> Result<&'a NodeStatus, CliError> {
+    if let Some(node) = cluster.node_by_id(name_or_id) {
+        return Ok(node);
+    }
+    let named: Vec<_> = cluster.nodes.iter().filter(|node| node.name == name_or_id).collect();
+    let responding: Vec<_> = named.iter().copied().filter(|node| node.ready.is_some()).collect();
+    match (&named[..], &responding[..]) {
+        ([one], _) | (_, [one]) => Ok(one),
+        ([], _) => {
+            Err(CliError::Usage(format!("there is no node \"{name_or_id}\"; the nodes are {}", node_names(cluster))))
+        }
+        _ => {
+            let ids: Vec<_> = named.iter().map(|node| format!("{} ({})", node.id, node.role)).collect();
+            let why = format!("more than one node has the name \"{name_or_id}\"; give the id: {}", ids.join(", "));
+            Err(CliError::Usage(why))
+        }
+    }
+}
+
+pub fn node_action_path(cluster: &ClusterStatus, node: &NodeStatus, action: &str) -> String {
+    format!("/v1/nodes/{}/{action}", node.name_or_id(&cluster.nodes))
+}
+
+pub fn node_names(cluster: &ClusterStatus) -> String {
+    cluster.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns `Ok` if the node is ready, otherwise the reasons in one line.

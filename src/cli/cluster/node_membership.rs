@@ -18,11 +18,10 @@ use crate::{
     admin::status_types::{ListedNode, NodeList},
     cli::{
         CliError,
-        admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, NO_LEADER_TABLE_NOTE, NodeStatus},
-        deploy::{
-            drain::{request_drain, wait_until_drained},
-            upgrade::warn_if_removal_irreversible,
+        admin_client::{
+            AdminClient, AdminConnectionArgs, ClusterPoller, NO_LEADER_TABLE_NOTE, NodeStatus, node_action_path,
         },
+        deploy::{drain::wait_until_drained, upgrade::warn_if_removal_irreversible},
         format_table, print_stdout, print_wrapped,
     },
     config::value,
@@ -318,7 +317,9 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
     let path = format!("/v1/nodes/{name}");
     let removal = admin.send_change_request(Method::DELETE, &path, None);
-    let node = before.nodes.iter().find(|node| has_name_or_id(node, name));
+    let mut matches = before.nodes.iter().filter(|node| has_name_or_id(node, name));
+    // The leader refuses a shared name, so neither node is drained.
+    let node = matches.next().filter(|_| matches.next().is_none());
     let removed = drain_then_remove(admin, node, removal).await?;
     print_wrapped(&format!(
         "{} (id {}) was removed for good: {}.\nIf its process is still running, it will exit. With an empty data \
@@ -347,7 +348,7 @@ async fn drain_then_remove(
     let response = removal.await;
     if response.is_err() && is_drain_started {
         // The node stays, so let it accept clients again. If this fails too, `moim status` shows it as drained.
-        _ = admin.post(&format!("/v1/nodes/{}/undrain", node.name)).await;
+        _ = admin.post(&node_action_path(poller.latest(), &node, "undrain")).await;
     }
     response
 }
@@ -357,7 +358,7 @@ async fn drain_then_remove(
 async fn drain_node_and_wait(admin: &AdminClient, poller: &mut ClusterPoller, node: &NodeStatus) -> bool {
     let name = &node.name;
     let Some(clients @ 1..) = node.sockets else { return false };
-    if let Err(why) = request_drain(admin, name).await {
+    if let Err(why) = admin.post(&node_action_path(poller.latest(), node, "drain")).await {
         print_wrapped(&format!("The {clients} clients of {name} could not be moved first: {why}\n"));
         return false;
     }

@@ -9,7 +9,7 @@ use super::{deploy_check::warn_of_stopped_learners, drain_progress::DrainProgres
 use crate::cli::{
     CliError,
     admin_client::{
-        AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL,
+        AdminConnectionArgs, ClusterPoller, NodeStatus, STATUS_POLL_INTERVAL, find_node, node_action_path,
         node_readiness,
     },
     cluster::node_membership::parse_node_name,
@@ -24,7 +24,7 @@ The command waits until the node's clients have moved. The drain continues after
 Example:
   moim drain node2 --admin 127.0.0.1:3101")]
 pub struct DrainCommand {
-    /// The node's name
+    /// The node's name, or its id
     #[arg(value_parser = parse_node_name)]
     node: String,
     #[command(flatten)]
@@ -41,7 +41,7 @@ On a node that is not draining, the command overrides a withdrawal until the nod
 Example:
   moim undrain node2 --admin 127.0.0.1:3101")]
 pub struct UndrainCommand {
-    /// The node's name
+    /// The node's name, or its id
     #[arg(value_parser = parse_node_name)]
     node: String,
     #[command(flatten)]
@@ -55,7 +55,7 @@ impl DrainCommand {
         let mut poller = ClusterPoller::open(admin.clone()).await?;
         let node = find_node(poller.latest(), name)?.clone();
         warn_of_stopped_learners(poller.latest());
-        request_drain(&admin, name).await?;
+        admin.post(&node_action_path(poller.latest(), &node, "drain")).await?;
         print_wrapped(&format!(
             "{name} is draining: its clients are moving to the other nodes. \"moim undrain {name}\" puts it back into \
              service.\n"
@@ -70,11 +70,6 @@ impl DrainCommand {
         });
         Ok(())
     }
-}
-
-/// Requests a drain of `node`. The cluster refuses if another node is draining or the quorum would be lost.
-pub async fn request_drain(admin: &AdminClient, node: &str) -> Result<(), CliError> {
-    admin.post(&format!("/v1/nodes/{node}/drain")).await
 }
 
 /// Waits until the node has no sockets or its process has exited.
@@ -114,16 +109,17 @@ impl UndrainCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let name = &self.node;
         let admin = self.admin.open_client_for_change().await?;
-        let before = find_node(&admin.cluster_status().await?, name)?.clone();
+        let cluster = admin.cluster_status().await?;
+        let before = find_node(&cluster, name)?;
         // Only the drained node can undrain itself, so any other node forwards the request to it.
-        admin.post(&format!("/v1/nodes/{name}/undrain")).await?;
+        admin.post(&node_action_path(&cluster, before, "undrain")).await?;
         let status = admin.cluster_status().await?;
-        let now = find_node(&status, name)?;
+        let now = find_node(&status, &before.id)?;
         // Unless the node is draining, the request overrides a withdrawal, by which a node takes itself out of service.
         let is_withdrawn = |node: &NodeStatus| node.service.as_ref().is_some_and(|service| service.withdrawn);
         let was_draining = before.draining == Some(true);
         let outcome = match node_readiness(now) {
-            Ok(()) if is_withdrawn(&before) => {
+            Ok(()) if is_withdrawn(before) => {
                 format!("{name} is in service again: its withdrawal is overridden until its next restart or upgrade.")
             }
             Ok(()) => format!("{name} is in service again."),
@@ -137,12 +133,4 @@ impl UndrainCommand {
         print_wrapped(&format!("{}\n", sanitize_for_terminal(outcome)));
         Ok(())
     }
-}
-
-fn find_node<'a>(cluster: &'a ClusterStatus, name: &str) -> Result<&'a NodeStatus, CliError> {
-    if let Some(node) = cluster.nodes.iter().find(|node| node.name == name) {
-        return Ok(node);
-    }
-    let names: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
-    Err(CliError::Usage(format!("there is no node \"{name}\"; the nodes are {}", names.join(", "))))
 }

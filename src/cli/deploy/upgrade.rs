@@ -13,7 +13,7 @@ use crate::{
         CliError,
         admin_client::{
             AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL,
-            UpgradeClientImpact, describe_upgrade_outcome, node_readiness,
+            UpgradeClientImpact, describe_upgrade_outcome, find_node, node_names, node_readiness,
         },
         cluster::node_membership::parse_node_name,
         print_error, print_progress, print_stdout,
@@ -37,7 +37,7 @@ Examples:
   moim upgrade                                 the local node
   moim upgrade node2 --admin a:3100,b:3100,c:3100")]
 pub struct UpgradeCommand {
-    /// The node's name [default: the node at --admin, if that is a single address]
+    /// The node's name, or its id [default: the node at --admin, if that is a single address]
     #[arg(value_parser = parse_node_name)]
     node: Option<String>,
     #[command(flatten)]
@@ -68,7 +68,7 @@ impl UpgradeCommand {
 
         // Ignore a failed preflight here, because the upgrade itself reports it.
         let in_place = true;
-        let preflight = poller.client().request_plan(poller.latest(), &node.name, in_place).await;
+        let preflight = poller.client().request_plan(poller.latest(), &node, in_place).await;
         let plan = preflight.ok().flatten().unwrap_or_default();
         if !self.allow_refusals {
             check_certificate(&node.name, &plan)?;
@@ -142,14 +142,13 @@ fn choose_node_to_upgrade<'a>(
     name: Option<&str>,
     has_one_address: bool,
 ) -> Result<&'a NodeStatus, CliError> {
-    let find_by_name = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
-    let names = || cluster.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
     match (name, &cluster.nodes[..]) {
+        (Some(name), _) => find_node(cluster, name),
         (None, [node]) => Ok(node),
-        (None, _) if has_one_address && let Some(responder) = find_by_name(&cluster.node) => Ok(responder),
-        (None, _) => Err(CliError::Usage(format!("specify a node: moim upgrade NAME; the nodes are {}", names()))),
-        (Some(name), _) => find_by_name(name)
-            .ok_or_else(|| CliError::Usage(format!("there is no node \"{name}\"; the nodes are {}", names()))),
+        (None, _) if has_one_address && let Ok(responder) = find_node(cluster, &cluster.node) => Ok(responder),
+        (None, _) => {
+            Err(CliError::Usage(format!("specify a node: moim upgrade NAME; the nodes are {}", node_names(cluster))))
+        }
     }
 }
 
@@ -169,7 +168,7 @@ pub async fn upgrade_node(
         return Err(CliError::failed(format!("{name} does not respond: see its log, and start it if it is down")));
     }
 
-    let request_error = match poller.client().request_upgrade(name).await {
+    let request_error = match poller.client().request_upgrade(poller.latest(), node).await {
         Ok(response) => {
             if let Some(address) = response["admin"].as_str() {
                 poller.expect_address(address);

@@ -49,12 +49,14 @@ function stateOf(node) {
 
 function nodeActions(node) {
   if (!mayChange() || node.ready === null) return [];
-  const { name } = node;
+  const { id, name } = node;
+  // Older versions accept only names.
+  const target = knownNodes.some((other) => other.name === name && other.id !== id) ? id : name;
   const drain = action("Drain…", {
     title: `Take ${name} out of service?`,
     text: "Its clients move to the other nodes within seconds, and it gets no new ones until you undrain it.",
     run: async () => {
-      await source.change(path`/v1/nodes/${name}/drain`, {});
+      await source.change(path`/v1/nodes/${target}/drain`, {});
       return `${name} is being drained.`;
     },
   });
@@ -62,7 +64,7 @@ function nodeActions(node) {
     title: `Return ${name} to service?`,
     text: "It will accept clients again.",
     run: async () => {
-      await source.change(path`/v1/nodes/${name}/undrain`, {});
+      await source.change(path`/v1/nodes/${target}/undrain`, {});
       return `${name} is back in service.`;
     },
   });
@@ -70,7 +72,7 @@ function nodeActions(node) {
     title: `Make ${name} the leader?`,
     text: "Messages are delayed for a few milliseconds while leadership moves.",
     run: async () => {
-      await source.change("/v1/cluster/leader", { node: name });
+      await source.change("/v1/cluster/leader", { node: target });
       return `${name} is now the leader.`;
     },
   });

@@ -16,8 +16,7 @@ pub fn describe_level_holders(cluster: &ClusterStatus) -> Option<String> {
         remedies.push(format!("upgrade {}", names(&to_upgrade)));
     }
     for node in &stopped_learners {
-        let is_ambiguous = cluster.nodes.iter().filter(|other| other.name == node.name).count() > 1;
-        let argument = if is_ambiguous { &node.id } else { &node.name };
+        let argument = node.name_or_id(&cluster.nodes);
         remedies.push(format!("remove the stopped learner with \"moim node remove {argument}\""));
     }
     if remedies.is_empty() {

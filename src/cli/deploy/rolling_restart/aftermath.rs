@@ -40,7 +40,7 @@ impl Deploy {
         let needs_undrain = step.may_be_draining && is_old_process && !now.is_down();
         if needs_undrain {
             let admin = self.poller.client();
-            return match self.poller.send_node_action(name, "undrain").await {
+            return match self.poller.send_node_action(&now, "undrain").await {
                 Ok(()) => format!("{name} is in service again"),
                 Err(CliError::Unsafe(why)) if step.may_be_stopped => format!("{name} is not in service: {why}"),
                 Err(_) if now.ready.is_none() && step.may_be_stopped => not_in_service(name),

@@ -60,8 +60,8 @@ impl DeployPlan {
     ) -> Result<Self, CliError> {
         let cluster = poller.latest();
         let mut preflights = Vec::new();
-        for NodeStatus { name, .. } in running_nodes(cluster) {
-            let preflight = match poller.client().request_plan(cluster, name, methods.in_place).await {
+        for node @ NodeStatus { name, .. } in running_nodes(cluster) {
+            let preflight = match poller.client().request_plan(cluster, node, methods.in_place).await {
                 Ok(Some(preflight)) => preflight,
                 Ok(None) => NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into(),
                 Err(CliError::Unsafe(why)) => {

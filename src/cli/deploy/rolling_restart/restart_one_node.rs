@@ -153,7 +153,7 @@ impl Deploy {
         step.expected_clients = sockets;
         // As in `try_upgrade`, assume that the request takes effect until it is refused.
         step.may_be_draining = true;
-        let response = self.poller.send_node_action(&name, "drain").await;
+        let response = self.poller.send_node_action(&step.node, "drain").await;
         let was_refused = matches!(response, Err(CliError::Unsafe(_)));
         step.may_be_draining = !was_refused;
         if let Err(failure) = response {
