@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::extract::State;
-use moim_raft::command::{Command, Position};
+use moim_raft::{
+    StoreStatus,
+    command::{Command, Position},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -31,7 +34,8 @@ const REPORT_ATTEMPTS: usize = 4;
 pub struct CompactionReport {
     /// Position of the last compaction request, or 0 if there was none.
     position: u64,
-    /// True if all data deleted before that request is gone from all nodes, except as noted in `warning`.
+    /// True if all data deleted before that request is gone from all nodes, except as noted in `warning`, and except
+    /// for learners that are `away`.
     done: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<&'static str>,
@@ -83,7 +87,7 @@ pub async fn get_compaction(read: AdminReadRequest) -> AdminReadResponse<Compact
 }
 
 async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position) -> CompactionReport {
-    let mut peers = node.store.status().peers;
+    let StoreStatus { mut peers, voters, .. } = node.store.status();
     peers.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
     let mut reports = BTreeMap::new();
     for _ in 0..REPORT_ATTEMPTS {
@@ -91,6 +95,11 @@ async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position)
         reports.extend(fetch_node_reports(node, missing).await);
     }
 
+    // A stopped learner may never return, as after a blue-green deploy.
+    let done = peers.iter().all(|(id, _)| match reports.get(id) {
+        Some(report) => report.compacted >= position,
+        None => !voters.contains(id),
+    });
     let nodes = peers.into_iter().map(|(id, peer)| {
         let (state, why) = match reports.remove(&id) {
             None => (CompactionState::Away, None),
@@ -105,6 +114,5 @@ async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position)
     let warning = has_deferred_compaction.then_some(
         "deleted texts may remain, in events that the webhook had not received; compact again after their delivery",
     );
-    let done = nodes.iter().all(|row| row.state == CompactionState::Done);
     CompactionReport { position, warning, done, nodes, forgotten: ForgottenNode::list(&node.store) }
 }

@@ -89,12 +89,9 @@ impl CompactCommand {
             [node.name.clone(), state].map(sanitize_for_terminal)
         };
         print_stdout(&format_table(["NODE", "COMPACTION"], &report.nodes.iter().map(row).collect::<Vec<_>>()));
-        if let Some(names) = ForgottenNode::names(&report.forgotten) {
-            print_wrapped(&format!(
-                "The forgotten nodes {} were not compacted. If their disks still exist, erase them, or start the nodes \
-                 again.\n",
-                sanitize_for_terminal(names)
-            ));
+        let forgotten = ForgottenNode::names(&report.forgotten).map(sanitize_for_terminal);
+        if let Some(names) = &forgotten {
+            print_uncompacted("forgotten nodes", names);
         }
         if !report.done {
             return Err(CliError::failed(format!(
@@ -103,12 +100,24 @@ impl CompactCommand {
                 report.node_names(|state| state != "done")
             )));
         }
+        // Only a learner can be away once the compaction is done.
+        let stopped = report.node_names(|state| state == "away");
+        if !stopped.is_empty() {
+            print_uncompacted("stopped learners", &stopped);
+        }
         if let Some(warning) = report.warning {
             return Err(CliError::failed(sanitize_for_terminal(warning)));
         }
-        print_wrapped(
-            "Data deleted before this compaction has been removed from all nodes. Earlier backups still contain it.\n",
-        );
+        let nodes = if forgotten.is_none() && stopped.is_empty() { "all nodes" } else { "all other nodes" };
+        print_wrapped(&format!(
+            "Data deleted before this compaction has been removed from {nodes}. Earlier backups still contain it.\n"
+        ));
         Ok(())
     }
+}
+
+fn print_uncompacted(kind: &str, names: &str) {
+    print_wrapped(&format!(
+        "The {kind} {names} were not compacted. If their disks still exist, erase them, or start the nodes again.\n"
+    ));
 }

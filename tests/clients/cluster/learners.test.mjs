@@ -52,7 +52,7 @@ test(
 );
 
 test(
-  "a stopped learner blocks no deploy",
+  "a stopped learner blocks neither a deploy nor a compaction",
   withCluster({}, async ({ cluster }) => {
     const [first, second] = cluster.nodes;
     const learner = await startLearner(cluster, "extra");
@@ -67,6 +67,11 @@ test(
     const report = await rollingRestart(cluster, "--watch", "0");
     assert.match(report, /^plan: restart 3 nodes$/m);
     assert.match(report, warning);
+
+    const compact = ["compact", ...adminOf(first)];
+    assert.match(await moim(compact), /stopped learners extra were not compacted.*from all other nodes/s);
+    await second.term();
+    assert.match(await moim(compact, { code: 1 }), /deleted data may still be on extra, node2/);
   }),
 );
 
