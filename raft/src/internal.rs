@@ -3,7 +3,7 @@
 //! Make a new item that only the server needs `pub(crate)`, or put it in a private module, and export it here. Wrap a
 //! method in a function of the same name, because a public method would become part of its type's API.
 
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use futures_util::{
     FutureExt,
@@ -17,7 +17,7 @@ use crate::{
     command::{EntryHead, ExportRecord, Namespace, Room, User},
     raft::Peer,
     resolver,
-    state::{Node, State},
+    state::{Deploy, Node, State},
 };
 pub use crate::{
     command::{
@@ -71,6 +71,10 @@ pub fn forgotten_nodes(store: &Store, limit: usize) -> Vec<Node> {
 
 pub fn live_nodes(state: &State) -> Vec<Node> {
     state.live_nodes()
+}
+
+pub fn uncounted_nodes(state: &State, deploy: &Deploy) -> BTreeSet<NodeId> {
+    state.uncounted_nodes(deploy)
 }
 
 /// The age of the oldest item of the feed, for a player that has completely played the first `played_items`.

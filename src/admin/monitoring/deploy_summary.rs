@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract;
 use moim_raft::{
     command::{Command, Stamp},
+    internal,
     state::{self, State},
 };
 use schemars::JsonSchema;
@@ -23,6 +24,12 @@ use crate::{
 pub struct DeploySummary {
     /// Names of the nodes, in restart order.
     nodes: Vec<String>,
+    /// True if the figures omit the clients of the nodes in `uncounted`. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    partial: bool,
+    /// Names of the nodes that also stopped during the deploy, but are not in its record. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    uncounted: Vec<String>,
     /// Start time, in milliseconds since the Unix epoch.
     pub at: Stamp,
     took_ms: u64,
@@ -57,10 +64,15 @@ impl DeploySummary {
         // Skips nodes that have since been removed (e.g. after recovering from a lost majority) and so have no name.
         let name_and_time = |drained: &state::DrainedNode| Some((state.node(drained.node)?.info.name, drained.since));
         let nodes: Vec<_> = deploy.nodes.iter().filter_map(name_and_time).collect();
+        let name = |id| Some(state.node(id)?.info.name);
+        let mut uncounted: Vec<_> = internal::uncounted_nodes(state, &deploy).into_iter().filter_map(name).collect();
+        uncounted.sort();
         let last_change = deploy.changed;
         let began = nodes.first().map_or(last_change, |(_, since)| *since);
         Some(Self {
             nodes: nodes.into_iter().map(|(name, _)| name).collect(),
+            partial: !uncounted.is_empty(),
+            uncounted,
             at: state.time_of_day_at(began),
             took_ms: last_change.saturating_sub(began),
             running: state.drain_token().is_some(),

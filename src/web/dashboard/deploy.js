@@ -22,8 +22,9 @@ $("figures").append(...Object.values(figures).map(({ item }) => item));
 function drawDeploy({ deploy, nodes }) {
   $("deploy").hidden = !deploy;
   if (!deploy) return;
-  setText($("deploy-title"), deploy.running ? "Deploy in progress" : "Last deploy");
+  setText($("deploy-title"), (deploy.running ? "Deploy in progress" : "Last deploy") + (deploy.partial ? " (partial)" : ""));
   setText($("deploy-when"), `${WHEN.format(deploy.at)} · ${deploy.nodes.join(", ")} · ${duration(deploy.took_ms)}`);
+  setText($("deploy-uncounted"), deploy.partial ? `Not counted: the clients of ${deploy.uncounted.join(", ")}, which also stopped` : "");
   const kept = nodes.reduce((sum, { name, upgraded }) => sum + (deploy.nodes.includes(name) ? (upgraded?.kept ?? 0) : 0), 0);
   const shown = { ...deploy, ...deploy.gap_ms, kept };
   for (const [name, { value, item }] of Object.entries(figures)) {
@@ -32,5 +33,5 @@ function drawDeploy({ deploy, nodes }) {
     // There are no gaps if nobody moved.
     item.hidden = number === undefined || (["kept", "away"].includes(name) && !number);
   }
-  figures.lost.value.className = deploy.lost ? "bad" : "good";
+  figures.lost.value.className = deploy.lost ? "bad" : deploy.partial ? "" : "good";
 }

@@ -52,6 +52,8 @@ test(
       await dashboard.shows("#happenings", new RegExp(`node${number + 3} has received a vote`));
     }
     await dashboard.shows("#state", /3 of 3 ready/);
+    await dashboard.shows("#deploy-title", /\(partial\)$/);
+    await dashboard.shows("#deploy-uncounted", /the clients of node[123], node[123], which also stopped/);
     await votersAre(dev, 4, 5, 6);
   },
 );

@@ -81,6 +81,7 @@ test(
     const spare = await startLearner(cluster, "spare", TAKE_VOTES);
     await cluster.ready(spare);
     await rollingRestart(cluster, "--watch", "0");
+    assert.equal((await cluster.admin(spare, "/v1/cluster")).deploy.partial, undefined);
     const { nodes } = await cluster.admin(spare, "/v1/nodes");
     assert.equal(nodes.find(({ name }) => name === spare.name).role, "voter");
   }),

@@ -139,6 +139,9 @@ describe("votes", () => {
       await eventually("both have joined", async () => (await fleet.members("learner")).length === 2);
       await fleet.terminate(old);
       await fleet.takesWrites(next[0]);
+      const { deploy } = await fleet.cluster.admin(next[0], "/v1/cluster");
+      assert.equal(deploy.partial, true, "only one of them had the drain token");
+      assert.deepEqual([...deploy.nodes, ...deploy.uncounted].sort(), namesOf(old));
     }),
   );
 

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The record is part of the state, so every node can show it, even after restarting. It needs no deploy tool, because
-//! at every planned stop a node takes the cluster's single drain token.
+//! at every planned stop a node takes the cluster's single drain token. A node that stops while another holds the token
+//! is *uncounted*, and makes the record partial.
 //!
 //! Invariants:
 //! - A deploy continues from node to node. A new one replaces it when one of its nodes drains again in a later
@@ -19,19 +20,21 @@
 //!   sessions is [marked](DeployMark) as recovered. That session is not ended, because it may belong to another device.
 //!   If that device resumes it, the mark passes to the user's next moved session.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::Session;
 use crate::{
-    command::{Incarnation, Namespace, NodeId, Refusal, Reply, SessionEpoch, Sid, Stamp, User},
+    command::{Availability, Incarnation, Namespace, NodeId, Refusal, Reply, SessionEpoch, Sid, Stamp, User},
     keys, level,
-    state::{Proposer, State},
+    state::{Node, Proposer, State},
 };
 
 /// After this much idle time, the next drain begins a new deploy.
 const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
+/// An uncounted node may outlast the token's holder by its drain, which by default takes at most this long.
+const UNCOUNTED_END_DELAY_MS: Stamp = 30_000;
 const DEPLOY_ROW: &str = "deploy";
 /// Meta row that exists from when an operator ends a deploy until the next drain.
 const DEPLOY_ENDED_ROW: &str = "deploy_ended";
@@ -147,6 +150,19 @@ fn resume_gap_bucket(ms: u64) -> u64 {
 impl State {
     pub fn last_deploy_stats(&self) -> Option<Deploy> {
         self.get_row(&keys::meta_row_key(DEPLOY_ROW))
+    }
+
+    /// The nodes that are stopping, or have stopped during this deploy, without being recorded in it. A node's record
+    /// does not say why it ended, so this includes a node that crashed.
+    pub(crate) fn uncounted_nodes(&self, deploy: &Deploy) -> BTreeSet<NodeId> {
+        let Some(first) = deploy.nodes.first() else { return BTreeSet::new() };
+        let last_change = if self.drain_token().is_some() { self.clock } else { deploy.changed };
+        let ended = self.incarnations_ended_in(first.since..=last_change.saturating_add(UNCOUNTED_END_DELAY_MS));
+        let availabilities = self.availabilities();
+        let is_stopping = |node: &Node| availabilities.get(&node.id) == Some(&Availability::Leaving);
+        let stopping = self.live_nodes().into_iter().filter(is_stopping).map(|node| (node.id, node.incarnation));
+        let is_recorded = |stop| deploy.nodes.iter().any(|drained| (drained.node, drained.incarnation) == stop);
+        ended.chain(stopping).filter(|stop| !is_recorded(*stop)).map(|(id, _)| id).collect()
     }
 
     pub(in crate::state) fn record_drain_start(&mut self, by: Proposer) {
