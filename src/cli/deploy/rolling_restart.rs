@@ -15,6 +15,7 @@ mod report;
 mod restart_one_node;
 mod shell_command;
 mod unrecovered;
+mod waiting_nodes;
 
 use std::{
     pin::{Pin, pin},
@@ -30,6 +31,7 @@ use self::{
     report::{DeployReport, NodeRestartReport, NodeVersions},
     restart_one_node::CurrentStep,
     unrecovered::UnrecoveredCursor,
+    waiting_nodes::{is_skipped, without_waiting_nodes},
 };
 use super::deploy_check::{promotion_advice, stopped_learner_warnings, wait_for_gate};
 use crate::{
@@ -227,7 +229,7 @@ impl Deploy {
         let plan = DeployPlan::request(&poller, &options.methods, options.allows_refusals).await?;
         plan.prepare_poller_for_admin_port_changes(&mut poller);
         let before = poller.latest().clone();
-        let gate = Gate::new(Some((&before).into()), options.allows_refusals);
+        let gate = Gate::new(Some(without_waiting_nodes(&before)), options.allows_refusals);
         let deploy = Self {
             options,
             poller,
@@ -274,8 +276,8 @@ impl Deploy {
 /// Waits briefly for all nodes to be ready. The gate compares the status with itself, so it finds no other problems.
 async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), CliError> {
     let allows_refusals = false;
-    let mut gate = Gate::new(Some(poller.latest().into()), allows_refusals);
-    let judge = |now: &ClusterStatus, at| gate.judge(&now.into(), Step::of_cluster(Phase::Begin), at);
+    let mut gate = Gate::new(Some(without_waiting_nodes(poller.latest())), allows_refusals);
+    let judge = |now: &ClusterStatus, at| gate.judge(&without_waiting_nodes(now), Step::of_cluster(Phase::Begin), at);
     let Some(why) = wait_for_gate(poller, BEGIN_TIMEOUT, judge).await? else { return Ok(()) };
     Err(CliError::Unsafe(format!("not every node is ready ({why}); fix that first, then run the command again")))
 }
@@ -284,8 +286,8 @@ async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), C
 ///
 /// Nodes that admit nobody go first. Next come those whose admission rules differ from the longest-running node's, as
 /// after an aborted deploy. That way, no clients are moved to a node that is still misconfigured. Of the rest, the
-/// leader goes last, because each leadership transfer stalls writes and this order needs only one. Stopped learners are
-/// skipped.
+/// leader goes last, because each leadership transfer stalls writes and this order needs only one. Stopped learners and
+/// [waiting nodes](waiting_nodes) are skipped.
 fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done: &[String]) -> Option<&'a NodeStatus> {
     let oldest_node_rules = before.nodes.iter().max_by_key(|node| node.uptime).and_then(NodeStatus::rules);
     // `false` sorts first.
@@ -296,7 +298,7 @@ fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done
         (can_admit, has_old_rules, is_leader)
     };
     let is_running = |node: &&NodeStatus| {
-        !is_stopped_learner(node) && now.node_by_id(&node.id).is_some_and(|current| !is_stopped_learner(current))
+        !is_skipped(node) && now.node_by_id(&node.id).is_some_and(|current| !is_stopped_learner(current))
     };
     before.nodes.iter().filter(|node| !done.contains(&node.id)).filter(is_running).min_by_key(order)
 }

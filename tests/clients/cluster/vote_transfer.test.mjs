@@ -11,6 +11,7 @@ import { withCluster } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
 import { freePort } from "../harness/ports.mjs";
 import { skipWithoutRelease, unpack } from "../harness/releases.mjs";
+import { rollingRestart } from "../harness/rolling_restart.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const FAKETIME = ["x86_64", "aarch64"]
@@ -214,7 +215,7 @@ describe("votes", () => {
   );
 
   test(
-    "no vote moves beside a version without vote transfers",
+    "no vote moves beside a version without vote transfers, and a waiting node does not block its upgrade",
     { skip: skipWithoutRelease(RELEASE) },
     withFleet({ start: false }, async ({ cluster, fleet }) => {
       const old = [...cluster.nodes];
@@ -226,6 +227,17 @@ describe("votes", () => {
       await fleet.terminate([old[1]]);
       await fleet.takesWrites(spare);
       await fleet.hasVoters(old, spare);
+
+      await startAll(cluster, [old[1]]);
+      assert.match(await moim(["status", "--check-all", ...adminOf(spare)], { code: 1 }), /cannot take a vote/);
+      for (const via of [old[0], spare]) {
+        const plan = await moim(["rolling-restart", "--in-place", "--dry-run", ...adminOf(via)]);
+        assert.match(plan, /^plan: upgrade 3 nodes.*node4 waits for this upgrade/s);
+      }
+      const { pid } = spare;
+      await rollingRestart(cluster, "--watch", "0");
+      assert.equal(spare.pid, pid);
+      await cluster.ready(spare);
     }),
   );
 

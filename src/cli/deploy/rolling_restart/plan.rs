@@ -6,11 +6,14 @@ use std::{collections::BTreeMap, fmt};
 use moim_raft::level::{KNOWN, Level};
 use serde::Serialize;
 
-use super::RestartMethods;
+use super::{
+    RestartMethods,
+    waiting_nodes::{is_skipped, waits_for_upgrade},
+};
 use crate::{
     cli::{
         CliError,
-        admin_client::{ClusterPoller, ClusterStatus, NodeStatus, is_stopped_learner},
+        admin_client::{ClusterPoller, ClusterStatus, NodeStatus},
         deploy::{deploy_check::stopped_learner_warnings, upgrade::check_certificate},
         http_request::trusted_certs::cli_tls_config,
         terminal::output::{pluralize, sanitize_for_terminal},
@@ -60,7 +63,7 @@ impl DeployPlan {
     ) -> Result<Self, CliError> {
         let cluster = poller.latest();
         let mut preflights = Vec::new();
-        for node @ NodeStatus { name, .. } in running_nodes(cluster) {
+        for node @ NodeStatus { name, .. } in nodes_to_restart(cluster) {
             let preflight = match poller.client().request_plan(cluster, node, methods.in_place).await {
                 Ok(Some(preflight)) => preflight,
                 Ok(None) => NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into(),
@@ -81,7 +84,7 @@ impl DeployPlan {
         Ok(Self::new(cluster, preflights, methods.in_place))
     }
 
-    /// `preflights` are in the order of [`running_nodes`].
+    /// `preflights` are in the order of [`nodes_to_restart`].
     fn new(cluster: &ClusterStatus, preflights: Vec<FullNodePlan>, in_place: bool) -> Self {
         let planned = |(node, preflight): (&NodeStatus, FullNodePlan)| PlannedNode {
             id: node.id.clone(),
@@ -91,7 +94,7 @@ impl DeployPlan {
             warnings: preflight.warnings,
             limits: preflight.limits,
         };
-        let nodes: Vec<_> = running_nodes(cluster).zip(preflights).map(planned).collect();
+        let nodes: Vec<_> = nodes_to_restart(cluster).zip(preflights).map(planned).collect();
 
         let mut warnings = Vec::new();
         warnings.extend(level_warning(cluster, &nodes));
@@ -102,6 +105,8 @@ impl DeployPlan {
         let limits = nodes.iter().filter_map(|node| Some((node.id.as_str(), node.limits.as_ref()?))).collect();
         warnings.extend(forecast_limits(&limits));
         warnings.extend(stopped_learner_warnings(cluster));
+        let waiting = cluster.nodes.iter().filter(|node| waits_for_upgrade(node));
+        warnings.extend(waiting.map(|node| format!("{} waits for this upgrade, and is not restarted", node.name)));
         Self { in_place, nodes, warnings }
     }
 
@@ -139,16 +144,16 @@ impl DeployPlan {
     }
 }
 
-fn running_nodes(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
-    cluster.nodes.iter().filter(|node| !is_stopped_learner(node))
+fn nodes_to_restart(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
+    cluster.nodes.iter().filter(|node| !is_skipped(node))
 }
 
 /// Warns if the cluster's format level will rise. An unknown binary is assumed to be the one running this command.
 fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<String> {
     let level = cluster.level?;
-    let stopped_levels = cluster.nodes.iter().filter(|node| is_stopped_learner(node)).filter_map(|node| node.max_level);
+    let skipped_levels = cluster.nodes.iter().filter(|node| is_skipped(node)).filter_map(|node| node.max_level);
     let planned_levels = nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max));
-    let next_level = planned_levels.chain(stopped_levels).min()?;
+    let next_level = planned_levels.chain(skipped_levels).min()?;
     let condition = if nodes.iter().all(|node| node.next.max_level.is_some()) {
         String::new()
     } else {

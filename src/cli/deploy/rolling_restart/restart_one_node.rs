@@ -13,6 +13,7 @@ use super::{
     report::NodeRestartReport,
     shell_command::{run_shell_command, shell_command_for},
     unrecovered::Unrecovered,
+    waiting_nodes::without_waiting_nodes,
 };
 use crate::{
     cli::{
@@ -293,7 +294,7 @@ impl Deploy {
         let returned_earlier = self.reports.iter().map(NodeRestartReport::recovered).sum();
         let moves = StepMoves { moved, returned: recovered, returned_earlier, elapsed: step.began.elapsed() };
         self.gate.judge(
-            &self.poller.latest().into(),
+            &without_waiting_nodes(self.poller.latest()),
             Step { phase, node: Some(&step.node.id), moves },
             self.began.elapsed(),
         )
