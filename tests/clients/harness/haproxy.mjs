@@ -36,8 +36,10 @@ ${nodes.map((node) => `  server ${node.name} 127.0.0.1:${node.client} ${send}`).
 
 /// The file that `scripts/deploy/` offers to operators, with this cluster's addresses. `workerPorts` selects the one for workers.
 /// `pem` is a file with a certificate and its key, for HTTPS. With `bySid: false`, the nodes have to proxy most polling clients.
-function offered({ workerPorts, pem, bySid = true }, port, nodes, control) {
-  const text = readFileSync(new URL(`../../../scripts/deploy/${workerPorts ? "workers-" : ""}haproxy.cfg`, import.meta.url), "utf8")
+/// `shipped` names another file there, and `edit` changes its text.
+function offered({ workerPorts, pem, bySid = true, shipped, edit = (text) => text }, port, nodes, control) {
+  shipped ??= `${workerPorts ? "workers-" : ""}haproxy.cfg`;
+  const text = edit(readFileSync(new URL(`../../../scripts/deploy/${shipped}`, import.meta.url), "utf8"))
     .replace(/10\.0\.1\.(\d):8080/g, (_, nth) => `127.0.0.1:${workerPorts[nth - 1]}`)
     .replace("global\n", `global\n  stats socket ${control} mode 600\n`)
     .replace("bind :80", `bind 127.0.0.1:${port}${pem ? ` ssl crt ${pem}` : ""}`)
@@ -85,6 +87,11 @@ export class Haproxy {
   /// Names of the nodes to which it sends clients now.
   async up() {
     return (await this.#statistic("status")).filter(([, status]) => status?.startsWith("UP")).map(([name]) => name);
+  }
+
+  /// Name of the server that has this IP address, if there is one.
+  async serverAt(host) {
+    return (await this.#statistic("addr")).find(([, address]) => address.startsWith(`${host}:`))?.[0];
   }
 
   /// Number of health checks that these nodes have failed.
