@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { Client } from "../../harness/client.mjs";
+import { startDns } from "../../harness/dns.mjs";
 import { http } from "../../harness/http.mjs";
 import { readPage } from "../../harness/manual.mjs";
 import { secret } from "../../harness/secrets.mjs";
@@ -80,13 +81,15 @@ export class Site {
     download(this.machines[hostname]);
   }
 
-  /// Lets `name` resolve to the addresses of these machines, on every machine.
-  publishName(name, hostnames) {
+  /// Lets `name` resolve to the addresses of these machines, on every machine. HAProxy ignores /etc/hosts, so it gets a DNS server.
+  async publishName(name, hostnames) {
     const lines = hostnames.map((hostname) => `${this.machines[hostname].address} ${name}\n`).join("");
     for (const machine of Object.values(this.machines)) {
       writeFileSync(machine.path("/etc/host.conf"), "multi on\n");
       writeFileSync(machine.path("/etc/hosts"), `127.0.0.1 localhost\n${lines}`);
     }
+    await startDns(new Map([[name, hostnames.map((hostname) => this.machines[hostname].address)]]), { port: 53 });
+    await this.machines.balancer.run("rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 > /etc/resolv.conf");
   }
 
   open(page) {

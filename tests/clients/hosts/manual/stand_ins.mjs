@@ -19,6 +19,7 @@ const repository = (path) => fileURLToPath(new URL(`../../../../${path}`, import
 const DOWNLOADS = "/run/downloads";
 const SOCKET = "/run/stand-ins.socket";
 const UNITS = ["moim.service", "moim-backup.service", "moim-backup.timer"];
+const BALANCER_FILES = ["haproxy.cfg", "dns-haproxy.cfg"];
 const NODE_PORTS = 3;
 /// Refusals of a reload on a busy machine. They change nothing, and the install guide tells its reader to repeat the command.
 const NOT_NOW = /refused: .*(ready|drained or restarted|too slow)/;
@@ -34,7 +35,7 @@ require("http").request({ socketPath: "${SOCKET}", method: "POST" }, (response) 
 
 /// Puts the files into root's home folder that the install guide tells its reader to copy there.
 export function download(machine) {
-  for (const name of ["moim", ...UNITS, "haproxy.cfg"]) symlinkSync(join(DOWNLOADS, name), machine.path(name));
+  for (const name of ["moim", ...UNITS, ...BALANCER_FILES]) symlinkSync(join(DOWNLOADS, name), machine.path(name));
 }
 
 /// Lays down what the package of `scripts/package.sh` has, and makes the user as its postinst does.
@@ -162,7 +163,7 @@ export async function provideStandIns(machines) {
   mkdirSync(DOWNLOADS);
   copyFileSync(BIN, join(DOWNLOADS, "moim"));
   chmodSync(join(DOWNLOADS, "moim"), 0o755);
-  for (const name of [...UNITS, "haproxy.cfg"])
+  for (const name of [...UNITS, ...BALANCER_FILES])
     copyFileSync(repository(`scripts/deploy/${name}`), join(DOWNLOADS, name));
   mkdirSync(STAND_INS);
   for (const name of Object.keys(PROGRAMS)) writeFileSync(join(STAND_INS, name), FORWARDER, { mode: 0o755 });

@@ -215,7 +215,7 @@ async function replaceMachines(site) {
   const page = site.open("replace-machines.md");
   await site.addMachine("e", "10.0.0.5");
   await site.addMachine("f", "10.0.0.6");
-  site.publishName("moim.internal", ["a", "b", "c", "d", "e", "f"]);
+  await site.publishName("moim.internal", ["a", "b", "c", "d", "e", "f"]);
   const ada = await site.client("balancer", ADA);
   for (const about of ["apt install", "node.take-votes", "/readyz", "systemctl reload haproxy"]) await page.next(about);
   await ada.ok("message", { room, text: "beside them" });
