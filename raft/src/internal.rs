@@ -57,6 +57,10 @@ pub fn no_vote_reason(store: &Store) -> Option<String> {
     store.no_vote_reason()
 }
 
+pub fn is_on_probation(store: &Store) -> bool {
+    store.is_on_probation()
+}
+
 pub fn member_nodes(store: &Store) -> Vec<Node> {
     store.member_nodes()
 }

@@ -14,8 +14,12 @@
 //!
 //! A node with `node.take-votes` declares itself a *spare* while it is healthy, and every node announces its shutdown
 //! (`own_vote`). The leader then swaps a leaving or down voter with a spare, in one joint change
-//! (`next_step::vote_transfer`). The former voter stays on as a learner. A stopping voter waits for its swap, and a new
-//! spare is ready only once it could take a vote (`local_view`). `model` checks these rules together.
+//! (`next_step::vote_transfer`). A stopping voter waits for its swap, and a new spare is ready only once it could take
+//! a vote (`local_view`). `model` checks these rules together.
+//!
+//! The former voter stays on as a learner, and is itself a spare whenever it runs, with or without the setting. So a
+//! deploy can be aborted by stopping the new nodes. Only the node knows that it has voted (`disk::role_file`), and a
+//! learner that never has, such as a canary, gets no vote.
 //!
 //! A learner that stays unreachable is *forgotten*: it leaves Raft's configuration, but keeps its id and may join
 //! again.

@@ -168,6 +168,11 @@ impl Identity {
         matches!(self.stored.belongs, ClusterBinding::Settled { .. })
     }
 
+    /// True if the node has once caught up with its cluster and started in it.
+    pub(crate) fn has_started(&self) -> bool {
+        self.stored.incarnation > 0
+    }
+
     /// True if a node has run in this directory before, in which case its log must exist.
     pub fn is_used(&self) -> bool {
         self.stored.incarnation > 0 || self.stored.belongs != ClusterBinding::Nowhere

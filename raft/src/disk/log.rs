@@ -19,6 +19,7 @@ mod deferred_payloads;
 mod in_memory_tail;
 
 use std::{
+    collections::BTreeSet,
     fmt::Debug,
     io,
     ops::{Bound, RangeBounds},
@@ -32,7 +33,7 @@ use std::{
 
 use futures_util::{Stream, TryStreamExt, stream};
 use openraft::{
-    OptionalSend,
+    EntryPayload, OptionalSend,
     storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage},
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -49,7 +50,7 @@ use crate::{
     codec,
     error::{Error, Result},
     fail,
-    raft::{LogEntry, LogId, TypeConfig, Vote},
+    raft::{LogEntry, LogId, NodeId, TypeConfig, Vote},
     wire::{WireEntry, WireLogId, WireVote},
 };
 
@@ -70,13 +71,23 @@ struct LogInner {
     tail: Arc<Mutex<LogTail>>,
     /// True once streamed entries omit their batches, to bound memory. See [`Log::defer_payloads`].
     defers_payloads: AtomicBool,
+    /// The voters of all configurations that were in the files when they were opened.
+    recovered_voters: BTreeSet<NodeId>,
 }
 
-/// Replays one record at startup. Entries are decoded only so that a log from a later version is refused at once.
-fn replay_wal_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPosition) -> Result<()> {
+/// Replays one record at startup. Entries are decoded to collect their `voters`, and so that a log from a later version
+/// is refused at once.
+fn replay_wal_record(
+    tail: &mut LogTail,
+    voters: &mut BTreeSet<NodeId>,
+    record: WalRecord<'_>,
+    position: WalPosition,
+) -> Result<()> {
     match record {
         WalRecord::Entry { index, .. } => {
-            decode_log_entry(&record)?;
+            if let EntryPayload::Membership(config) = decode_log_entry(&record)?.payload {
+                voters.extend(config.voter_ids());
+            }
             let too_many = |_| Error::refused("more segments than this version can count");
             tail.add_recovered(index, position, record.bytes()).map_err(too_many)?;
         }
@@ -94,14 +105,23 @@ impl Log {
     /// Returns `Refused`, with a one-line remedy, if the log is damaged, in use, or shorter than what was acknowledged.
     pub fn open(dir: &Path, options: WalOptions) -> Result<Self> {
         let mut tail = LogTail::new(options.cache_bytes);
-        let wal = Wal::open(dir, options, |record, position| replay_wal_record(&mut tail, record, position))?;
+        let mut recovered_voters = BTreeSet::new();
+        let wal = Wal::open(dir, options, |record, position| {
+            replay_wal_record(&mut tail, &mut recovered_voters, record, position)
+        })?;
         let last_entry = match tail.last_extent() {
             Some(extent) => wal::read_wal_records(dir, &[extent], |record| decode_log_entry(&record))?.pop(),
             None => None,
         };
         tail.set_last_log_id(last_entry.map(|entry| entry.log_id));
         let tail = Arc::new(Mutex::new(tail));
-        Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail, defers_payloads: AtomicBool::new(false) })))
+        let defers_payloads = AtomicBool::new(false);
+        Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail, defers_payloads, recovered_voters })))
+    }
+
+    /// True if the log, as it was opened, had a configuration in which `node` votes.
+    pub(crate) fn had_voter(&self, node: NodeId) -> bool {
+        self.0.recovered_voters.contains(&node)
     }
 
     /// Writes what is queued and stops the thread. Later writes fail, so call this after openraft has shut down.

@@ -6,7 +6,7 @@ mod node_tasks;
 use std::sync::Arc;
 
 use futures_util::{FutureExt, future::BoxFuture};
-use openraft::Raft;
+use openraft::{Raft, storage::RaftStateMachine};
 use tokio::{
     net::TcpListener,
     runtime::Handle,
@@ -31,10 +31,11 @@ use crate::{
             owner::check_owner,
         },
         log::Log,
+        role_file::{Role, RoleFile},
         snapshot::Snapshots,
     },
     error::{Error, Result},
-    level::{Level, Levels},
+    level::{self, Level, Levels},
     machine::{FEED_ENTRIES, Play, Replica, StateMachine},
     net::{ClusterView, LeaderContact, LocalNode, PeerClientFactory, StoreAndAppRuntimes},
     propose::Proposals,
@@ -108,6 +109,7 @@ impl Store {
                 let parts =
                     StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
                         .await?;
+                parts.record_past_role(options.takes_votes, &tasks).await?;
                 Ok(parts.spawn_node_tasks(config, options, stored_claim, listener, tasks, plays))
             });
             // A damaged checkpoint makes the start panic; this turns that into an error.
@@ -138,6 +140,9 @@ struct StartedRaftParts {
     log: Log,
     snapshots: Snapshots,
     health: SledHealth,
+    role_file: Arc<RoleFile>,
+    /// True if this node votes in a configuration that its log or its state has kept.
+    has_voted: bool,
     machine_dropped: oneshot::Receiver<()>,
 }
 
@@ -177,6 +182,8 @@ impl StartedRaftParts {
         // The files are repaired, so from now on it is an error to truncate a committed entry or to skip one.
         log.protect_committed();
         replica.refuse_gaps();
+        let (_, applied_config) = machine.applied_state().await.map_err(Error::fatal)?;
+        let has_voted = log.had_voter(node) || applied_config.voter_ids().any(|voter| voter == node);
 
         // For a grace period, the leader keeps sending appends to a follower that has stopped responding. They renew
         // the leader's lease there and so delay an election. Keep the period short.
@@ -198,8 +205,28 @@ impl StartedRaftParts {
             log,
             snapshots,
             health,
+            role_file: Arc::new(RoleFile::read(&config.data)),
+            has_voted,
             machine_dropped,
         })
+    }
+
+    /// Brings the role file up to date before anything reads it.
+    async fn record_past_role(&self, takes_votes: bool, tasks: &StoreTasks) -> Result<()> {
+        let file = self.role_file.clone();
+        // A version without the file leaves no trace of having been a spare. A node that has copied the data therefore
+        // counts as one, so that it is never taken for expendable.
+        let has_started_without_file = file.highest().is_none() && self.local.identity().has_started();
+        let cluster_level = self.replica.read(|state| state.level());
+        let could_move_votes = cluster_level.is_none_or(|known| level::supports(known, level::VOTE_TRANSFER));
+        let role = if self.has_voted {
+            Role::Voter
+        } else if takes_votes && has_started_without_file && could_move_votes {
+            Role::Spare
+        } else {
+            Role::Learner
+        };
+        tasks.tracker.spawn_blocking(move || file.raise(role)).await.map_err(Error::fatal)
     }
 }
 

@@ -41,6 +41,11 @@ impl Store {
         self.0.own_vote.unready_reason()
     }
 
+    /// True if this node has `node.take-votes`, and its data directory has never been a spare or a voter.
+    pub(crate) fn is_on_probation(&self) -> bool {
+        self.0.own_vote.is_on_probation()
+    }
+
     /// The current members' records. The state also keeps those of forgotten nodes.
     pub(crate) fn member_nodes(&self) -> Vec<Node> {
         let members = self.0.consensus.members();

@@ -1,5 +1,6 @@
 //! What each node decides for itself while votes move: whether it may exit, and whether it is ready. A node *takes
-//! votes* if it has the `node.take-votes` setting, and is a *spare* once it is fit to replace a voter.
+//! votes* if it has the `node.take-votes` setting or is a former voter, and is a *spare* once it is fit to replace a
+//! voter.
 //!
 //! Together these let a tool that knows only SIGTERM and `/readyz` replace every machine:
 //! - A node that takes votes is ready only if the cluster can afford the next stop.
@@ -17,6 +18,7 @@ use std::{
 use crate::{
     cluster::{limits::TRANSFER_VOTERS_MIN, majority},
     command::Availability,
+    disk::role_file::Role,
     raft::NodeId,
 };
 
@@ -88,6 +90,24 @@ impl LocalMember {
 }
 
 impl LocalView {
+    /// This node's current role. It counts as a spare only once it covers the next stop.
+    pub fn role(&self) -> Role {
+        let covers_next_stop = |me| self.unready_reason_of_vote_taker(me).is_none();
+        if self.committed_voters.contains(&self.me) {
+            Role::Voter
+        } else if self.members.get(&self.me).is_some_and(covers_next_stop) {
+            Role::Spare
+        } else {
+            Role::Learner
+        }
+    }
+
+    /// True if this node is a learner whose vote has moved to a spare. Nothing else turns a voter into a learner: an
+    /// operator's change removes it for good.
+    pub fn is_former_voter(&self, highest_role: Role) -> bool {
+        highest_role == Role::Voter && self.members.contains_key(&self.me) && !self.voters.contains(&self.me)
+    }
+
     /// Why this node must not exit yet; `None` if it may.
     pub fn reason_to_stay(&self) -> Option<ReasonToStay> {
         let may_be_voter = self.voters.contains(&self.me) || self.committed_voters.contains(&self.me);

@@ -14,7 +14,7 @@ use super::{
     local_view::{LocalMember, LocalView},
     next_step::{MemberStatus, MembershipStep, MembershipView, next_membership_step},
 };
-use crate::{cluster::majority, command::Availability, raft::NodeId, seeded_rng::FaultRng};
+use crate::{cluster::majority, command::Availability, disk::role_file::Role, raft::NodeId, seeded_rng::FaultRng};
 
 const SEEDS: u64 = 100;
 const NIGHTLY_SEEDS: u64 = 5000;
@@ -24,7 +24,7 @@ const TICKS: u64 = 4000;
 /// The others notice a failure after `DETECTION_TICKS`. `TIMEOUT_TICKS` stands for `node.timeout`.
 const DETECTION_TICKS: u64 = 60;
 const TIMEOUT_TICKS: u64 = 300;
-/// The nodes below this id begin as voters.
+/// The nodes below this id, *blue*, begin as voters. The others, *green*, have `node.take-votes`.
 const FIRST_SPARE: NodeId = 4;
 
 /// One set, or the old and the new one while the configuration is joint.
@@ -34,6 +34,8 @@ type VoterSets = Vec<BTreeSet<NodeId>>;
 enum Payload {
     Blank,
     Voters(VoterSets),
+    /// A new incarnation, with its first declaration.
+    Start(NodeId, Option<Availability>),
     Announce(NodeId, Availability),
     Down(NodeId),
 }
@@ -53,14 +55,19 @@ struct Node {
     has_exited: bool,
     is_stopping: bool,
     silent_since_tick: Option<u64>,
+    highest_role: Role,
+    takes_votes: bool,
+    /// Number of times that the node has been started again.
+    restarts: usize,
 }
 
-/// How a stopping node decides to exit. The deliberately wrong rules show that the model can fail.
-#[derive(Clone, Copy)]
-enum ExitRule {
+/// How a node decides to exit, and to take votes. The deliberately wrong rules show that the model can fail.
+#[derive(Clone, Copy, PartialEq)]
+enum Rules {
     Real,
     ExitsAtOnce,
     TrustsUncommittedConfig,
+    TakesNoVoteBack,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,15 +78,29 @@ enum Event {
     CrashLeader,
     Disconnect(NodeId),
     Reconnect(NodeId),
+    /// Cancels the events that have not begun, starts blue again, and then stops green.
+    Abort(AbortPace),
+}
+
+/// When an abort stops green.
+#[derive(Clone, Copy, Debug)]
+enum AbortPace {
+    /// Together, once blue has started, but perhaps before it is ready.
+    Hasty,
+    /// Together, once blue is ready.
+    Together,
+    /// One node after another, once blue is ready.
+    OneByOne,
 }
 
 struct Model {
     nodes: BTreeMap<NodeId, Node>,
     leader: Option<NodeId>,
-    exit_rule: ExitRule,
+    rules: Rules,
     random: FaultRng,
     now: u64,
     swaps: usize,
+    abort: Option<AbortPace>,
     /// The longest log that any leader has committed.
     committed: Vec<Entry>,
 }
@@ -106,6 +127,12 @@ fn is_quorum(sets: &VoterSets, agrees: impl Fn(NodeId) -> bool) -> bool {
     sets.iter().all(|set| set.iter().filter(|id| agrees(**id)).count() >= majority(set.len()))
 }
 
+impl Payload {
+    fn is_start_of(&self, id: NodeId) -> bool {
+        matches!(self, Self::Start(node, _) if *node == id)
+    }
+}
+
 impl Node {
     fn applied(&self) -> impl DoubleEndedIterator<Item = &Payload> {
         self.log[..self.committed_len].iter().map(|entry| &entry.payload)
@@ -113,18 +140,24 @@ impl Node {
 
     fn availability_of(&self, id: NodeId) -> Option<Availability> {
         self.applied().rev().find_map(|payload| match payload {
-            Payload::Announce(node, availability) if *node == id => Some(*availability),
+            Payload::Start(node, availability) if *node == id => Some(*availability),
+            Payload::Announce(node, availability) if *node == id => Some(Some(*availability)),
             _ => None,
-        })
+        })?
     }
 
-    /// False if the leader has declared the node `id` down. The model has no restarts, so an announcement revives it.
+    /// True if this node, which is `id`, has applied the start of its current process.
+    fn has_applied_own_start(&self, id: NodeId) -> bool {
+        self.applied().filter(|payload| payload.is_start_of(id)).count() == self.restarts
+    }
+
+    /// False if the leader has declared the node `id` down. To keep the model small, any announcement revives it.
     fn counts_as_started(&self, id: NodeId) -> bool {
-        let last = self
-            .applied()
-            .rev()
-            .find(|payload| matches!(payload, Payload::Announce(node, _) | Payload::Down(node) if *node == id));
-        last != Some(&Payload::Down(id))
+        let is_about_node = |payload: &&Payload| match payload {
+            Payload::Start(node, _) | Payload::Announce(node, _) | Payload::Down(node) => *node == id,
+            Payload::Blank | Payload::Voters(_) => false,
+        };
+        self.applied().rev().find(is_about_node) != Some(&Payload::Down(id))
     }
 
     fn is_changing(&self) -> bool {
@@ -140,21 +173,24 @@ impl Node {
 }
 
 impl Model {
-    fn new(seed: u64, spares: u64, exit_rule: ExitRule) -> Self {
+    fn new(seed: u64, spares: u64, rules: Rules) -> Self {
         let announcements = (FIRST_SPARE..FIRST_SPARE + spares).map(|id| Payload::Announce(id, Availability::Spare));
         let payloads = [Payload::Voters(vec![[1, 2, 3].into()])].into_iter().chain(announcements);
         let log: Vec<_> = payloads.map(|payload| Entry { term: 1, payload }).collect();
-        let node = Node {
+        let node = |id| Node {
             committed_len: log.len(),
             log: log.clone(),
             term: 1,
             has_exited: false,
             is_stopping: false,
             silent_since_tick: None,
+            highest_role: if id < FIRST_SPARE { Role::Voter } else { Role::Spare },
+            takes_votes: id >= FIRST_SPARE,
+            restarts: 0,
         };
         let mut random = FaultRng::new(seed);
-        let nodes = (1..FIRST_SPARE + spares).map(|id| (id, node.clone())).collect();
-        Self { nodes, leader: Some(random.between(1, 3)), exit_rule, random, now: 0, swaps: 0, committed: log }
+        let nodes = (1..FIRST_SPARE + spares).map(|id| (id, node(id))).collect();
+        Self { nodes, leader: Some(random.between(1, 3)), rules, random, now: 0, swaps: 0, abort: None, committed: log }
     }
 
     /// Picks the tick of each event. Stops often come close together, as in a deploy, while faults come at any time.
@@ -163,6 +199,7 @@ impl Model {
         let stop_times: Vec<_> = events.iter().map(|_| self.random.below(stop_spread)).collect();
         let time_of = |(event, stop_time): (&Event, u64)| match event {
             Event::Stop(_) => stop_time,
+            Event::Abort(_) => self.random.below(2 * FAULT_TICKS),
             _ => self.random.below(FAULT_TICKS),
         };
         events.iter().zip(stop_times).map(time_of).collect()
@@ -173,7 +210,12 @@ impl Model {
         for now in 0..TICKS {
             self.now = now;
             for (event, _) in events.iter().zip(&times).filter(|(_, time)| **time == now) {
-                self.begin(*event);
+                if self.abort.is_none() {
+                    self.begin(*event);
+                }
+            }
+            if let Some(pace) = self.abort {
+                self.continue_abort(pace);
             }
             let id = self.random.between(1, self.nodes.len() as u64);
             match self.random.below(6) {
@@ -201,6 +243,30 @@ impl Model {
             Event::Disconnect(id) => self.silence(id),
             Event::Reconnect(id) if !self.nodes[&id].has_exited => self.node(id).silent_since_tick = None,
             Event::Reconnect(_) => {}
+            Event::Abort(pace) => self.abort = Some(pace),
+        }
+    }
+
+    fn continue_abort(&mut self, pace: AbortPace) {
+        for (_, node) in self.nodes.range_mut(..FIRST_SPARE).filter(|(_, node)| node.has_exited) {
+            node.has_exited = false;
+            node.is_stopping = false;
+            node.silent_since_tick = None;
+            node.takes_votes = false;
+            node.restarts += 1;
+        }
+        let is_back = |(id, node): (&NodeId, &Node)| {
+            let is_ready = || self.local_view(*id).unready_reason(self.takes_votes(*id)).is_none();
+            !node.is_stopping && node.has_applied_own_start(*id) && (matches!(pace, AbortPace::Hasty) || is_ready())
+        };
+        let has_green_begun_to_stop = self.nodes[&FIRST_SPARE].is_stopping;
+        if has_green_begun_to_stop || self.nodes.range(..FIRST_SPARE).all(is_back) {
+            for (_, node) in self.nodes.range_mut(FIRST_SPARE..) {
+                node.is_stopping = true;
+                if matches!(pace, AbortPace::OneByOne) && !node.has_exited {
+                    break;
+                }
+            }
         }
     }
 
@@ -359,10 +425,15 @@ impl Model {
         if !self.is_connected(id) {
             return;
         }
+        let takes_votes = self.takes_votes(id);
+        self.node(id).takes_votes = takes_votes;
         let node = &self.nodes[&id];
-        let takes_votes = id >= FIRST_SPARE;
+        if !node.has_applied_own_start(id) {
+            return self.announce_start(id);
+        }
         if !node.is_stopping {
-            if takes_votes && !node.counts_as_started(id) {
+            let is_known_as_spare = node.counts_as_started(id) && node.availability_of(id) == Some(Availability::Spare);
+            if takes_votes && !is_known_as_spare {
                 self.announce(id, Availability::Spare);
             }
             return;
@@ -371,11 +442,31 @@ impl Model {
         // follows any such swap in the log, so a spare that has applied both knows whether it votes.
         let announcements_needed = if takes_votes { 2 } else { 1 };
         let leaving = Payload::Announce(id, Availability::Leaving);
-        let times_announced = node.applied().filter(|payload| **payload == leaving).count();
+        let times_announced = node
+            .applied()
+            .rev()
+            .take_while(|payload| !payload.is_start_of(id))
+            .filter(|payload| **payload == leaving)
+            .count();
         if times_announced < announcements_needed {
             self.announce(id, Availability::Leaving);
         } else if self.may_exit(id) {
             self.exit(id);
+        }
+    }
+
+    fn takes_votes(&self, id: NodeId) -> bool {
+        let node = &self.nodes[&id];
+        let may_take_vote_back = !node.is_stopping && self.rules != Rules::TakesNoVoteBack;
+        node.takes_votes || (may_take_vote_back && self.local_view(id).is_former_voter(node.highest_role))
+    }
+
+    /// Logs the start of a node's current process, once the node has caught up.
+    fn announce_start(&mut self, id: NodeId) {
+        let Some(leader) = self.leader else { return };
+        let node = &self.nodes[&id];
+        if node.committed_len == self.nodes[&leader].log.len() {
+            self.append(Payload::Start(id, node.takes_votes.then_some(Availability::Unfit)));
         }
     }
 
@@ -389,7 +480,7 @@ impl Model {
         }
     }
 
-    fn may_exit(&self, me: NodeId) -> bool {
+    fn local_view(&self, me: NodeId) -> LocalView {
         let node = &self.nodes[&me];
         let member = |id: NodeId| {
             let member = LocalMember {
@@ -402,18 +493,22 @@ impl Model {
             };
             (id, member)
         };
-        let view = LocalView {
+        LocalView {
             me,
             voters: all_voters(newest_voter_sets(&node.log)),
             committed_voters: all_voters(newest_voter_sets(&node.log[..node.committed_len])),
             is_changing: node.is_changing(),
             can_move_votes: true,
             members: self.nodes.keys().copied().map(member).collect(),
-        };
-        match self.exit_rule {
-            ExitRule::Real => view.reason_to_stay().is_none(),
-            ExitRule::ExitsAtOnce => true,
-            ExitRule::TrustsUncommittedConfig => {
+        }
+    }
+
+    fn may_exit(&self, me: NodeId) -> bool {
+        let view = self.local_view(me);
+        match self.rules {
+            Rules::Real | Rules::TakesNoVoteBack => view.reason_to_stay().is_none(),
+            Rules::ExitsAtOnce => true,
+            Rules::TrustsUncommittedConfig => {
                 LocalView { committed_voters: view.voters.clone(), ..view }.reason_to_stay().is_none()
             }
         }
@@ -439,13 +534,13 @@ fn stops(ids: impl IntoIterator<Item = NodeId>) -> Vec<Event> {
 /// Runs three voters and `spares` spares with each seed, and returns the first seed whose final state fails `is_right`.
 fn failing_seed(
     spares: u64,
-    exit_rule: ExitRule,
+    rules: Rules,
     events: impl Fn(&mut FaultRng) -> Vec<Event>,
     is_right: impl Fn(&Model) -> bool,
 ) -> Option<u64> {
     let seeds = if std::env::var_os("MOIM_TEST_NIGHTLY").is_some() { NIGHTLY_SEEDS } else { SEEDS };
     (0..seeds).find(|seed| {
-        let mut model = Model::new(*seed, spares, exit_rule);
+        let mut model = Model::new(*seed, spares, rules);
         let events = events(&mut model.random);
         model.run(&events);
         !is_right(&model)
@@ -464,6 +559,24 @@ fn blue_green_with_crash(nodes: u64) -> impl Fn(&mut FaultRng) -> Vec<Event> {
     }
 }
 
+/// A blue-green deploy in which one blue node may crash instead of stopping, and which is aborted at any moment.
+fn aborted_blue_green(random: &mut FaultRng) -> Vec<Event> {
+    let first = random.pick(&[Event::Stop(1), Event::Crash(1)]);
+    let pace = random.pick(&[AbortPace::Hasty, AbortPace::Together, AbortPace::OneByOne]);
+    [vec![first, Event::Abort(pace)], stops(2..=3)].concat()
+}
+
+fn blue_has_all_votes(model: &Model) -> bool {
+    let has_green_exited = model.nodes.range(FIRST_SPARE..).all(|(_, node)| node.has_exited);
+    has_green_exited && model.settled_voters() == Some([1, 2, 3].into())
+}
+
+#[test]
+fn blue_takes_its_votes_back_after_an_abort_at_any_step() {
+    assert_eq!(failing_seed(3, Rules::Real, aborted_blue_green, blue_has_all_votes), None);
+    assert!(failing_seed(3, Rules::TakesNoVoteBack, aborted_blue_green, keeps_quorum).is_some());
+}
+
 #[test]
 fn each_stop_moves_one_vote() {
     for count in 1..=3 {
@@ -471,14 +584,14 @@ fn each_stop_moves_one_vote() {
         let is_right = |model: &Model| {
             model.settled_voters() == Some((1..=3).map(|id| id + count).collect()) && model.has_finished_stops()
         };
-        assert_eq!(failing_seed(count, ExitRule::Real, |_| stops(1..=count), is_right), None, "{count} stops");
+        assert_eq!(failing_seed(count, Rules::Real, |_| stops(1..=count), is_right), None, "{count} stops");
     }
 }
 
 #[test]
 fn blue_green_survives_one_crash() {
     let spares = 3;
-    assert_eq!(failing_seed(spares, ExitRule::Real, blue_green_with_crash(3 + spares), keeps_quorum), None);
+    assert_eq!(failing_seed(spares, Rules::Real, blue_green_with_crash(3 + spares), keeps_quorum), None);
 }
 
 #[test]
@@ -486,7 +599,7 @@ fn spares_may_stop_together_with_the_voters() {
     let spares = 5;
     let deploy = blue_green_with_crash(3 + spares);
     let events = |random: &mut FaultRng| [deploy(random), stops([FIRST_SPARE, FIRST_SPARE + 1])].concat();
-    assert_eq!(failing_seed(spares, ExitRule::Real, events, keeps_quorum), None);
+    assert_eq!(failing_seed(spares, Rules::Real, events, keeps_quorum), None);
 }
 
 #[test]
@@ -497,12 +610,12 @@ fn flapping_node_costs_at_most_one_swap() {
         [[Event::Disconnect(victim), Event::Reconnect(victim)]; 3].concat()
     };
     let is_right = |model: &Model| keeps_quorum(model) && model.swaps <= 1;
-    assert_eq!(failing_seed(spares, ExitRule::Real, events, is_right), None);
+    assert_eq!(failing_seed(spares, Rules::Real, events, is_right), None);
 }
 
 #[test]
 fn no_vote_moves_without_a_spare() {
-    assert_eq!(failing_seed(0, ExitRule::Real, blue_green_with_crash(3), |model| model.swaps == 0), None);
+    assert_eq!(failing_seed(0, Rules::Real, blue_green_with_crash(3), |model| model.swaps == 0), None);
 }
 
 /// Enough faults may break the quorum, but `campaign` asserts that no committed entry is ever lost.
@@ -518,13 +631,13 @@ fn committed_entries_survive_any_faults() {
         (0..8).map(event).collect()
     };
     let has_three_voters = |model: &Model| newest_voter_sets(&model.committed).iter().all(|set| set.len() == 3);
-    assert_eq!(failing_seed(spares, ExitRule::Real, events, has_three_voters), None);
+    assert_eq!(failing_seed(spares, Rules::Real, events, has_three_voters), None);
 }
 
 #[test]
 fn weaker_exit_rules_lose_the_quorum() {
     let spares = 3;
-    for rule in [ExitRule::ExitsAtOnce, ExitRule::TrustsUncommittedConfig] {
+    for rule in [Rules::ExitsAtOnce, Rules::TrustsUncommittedConfig] {
         assert!(failing_seed(spares, rule, blue_green_with_crash(3 + spares), keeps_quorum).is_some());
     }
 }

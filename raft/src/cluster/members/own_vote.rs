@@ -10,6 +10,7 @@ use std::{
 };
 
 use tokio::time::{Instant, sleep};
+use tokio_util::task::TaskTracker;
 
 use super::local_view::{LocalMember, LocalView};
 use crate::{
@@ -19,6 +20,7 @@ use crate::{
         limits::{CAUGHT_UP_LAG_MAX, LEARNER_PROMOTION_DELAY, LOST_CLUSTER_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
     },
     command::{Availability, Command},
+    disk::role_file::{Role, RoleFile},
     level,
     propose::{PendingTicketCounter, Proposals},
     raft::{NodeId, Peer},
@@ -31,8 +33,11 @@ const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct OwnVote {
     leadership: Arc<Leadership>,
     proposals: Arc<Proposals>,
-    /// The `node.take-votes` setting: this node offers itself as a spare.
-    takes_votes: bool,
+    role_file: Arc<RoleFile>,
+    /// The `node.take-votes` setting.
+    has_setting: bool,
+    /// Stays set if the node gets a vote back, because a declaration lasts until the next start.
+    has_lost_vote: AtomicBool,
     is_leaving: AtomicBool,
 }
 
@@ -48,8 +53,37 @@ enum CatchUp {
 }
 
 impl OwnVote {
-    pub fn new(leadership: Arc<Leadership>, proposals: Arc<Proposals>, takes_votes: bool) -> Self {
-        Self { leadership, proposals, takes_votes, is_leaving: AtomicBool::new(false) }
+    pub fn new(
+        leadership: Arc<Leadership>,
+        proposals: Arc<Proposals>,
+        role_file: Arc<RoleFile>,
+        has_setting: bool,
+    ) -> Self {
+        Self {
+            leadership,
+            proposals,
+            role_file,
+            has_setting,
+            has_lost_vote: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
+        }
+    }
+
+    /// True if this node offers itself as a spare: it has the setting, or is a former voter that is staying.
+    fn takes_votes(&self, view: &LocalView) -> bool {
+        if view.is_former_voter(self.highest_role()) && !self.is_leaving.load(Ordering::Relaxed) {
+            self.has_lost_vote.store(true, Ordering::Relaxed);
+        }
+        self.has_setting || self.has_lost_vote.load(Ordering::Relaxed)
+    }
+
+    fn highest_role(&self) -> Role {
+        self.role_file.highest().unwrap_or(Role::Learner)
+    }
+
+    /// True if this node was started to take votes, and has never been able to. The cluster does not rely on it yet.
+    pub fn is_on_probation(&self) -> bool {
+        self.has_setting && self.highest_role() == Role::Learner
     }
 
     /// The declaration that accompanies the start of an incarnation. Without it, a stopping voter could take this node
@@ -60,31 +94,39 @@ impl OwnVote {
             return None;
         }
         let is_fit = false;
-        self.availability_to_declare(is_fit).map(Command::DeclareAvailability)
+        self.availability_to_declare(self.takes_votes(&self.view()), is_fit).map(Command::DeclareAvailability)
     }
 
-    fn availability_to_declare(&self, is_fit: bool) -> Option<Availability> {
+    fn availability_to_declare(&self, takes_votes: bool, is_fit: bool) -> Option<Availability> {
         if self.is_leaving.load(Ordering::Relaxed) {
             Some(Availability::Leaving)
-        } else if self.takes_votes {
+        } else if takes_votes {
             Some(if is_fit { Availability::Spare } else { Availability::Unfit })
         } else {
             None
         }
     }
 
-    /// Keeps this node's declaration up to date. Never returns.
-    pub async fn run(self: Arc<Self>) {
+    /// Keeps this node's declaration and its role file up to date. Never returns.
+    pub async fn run(self: Arc<Self>, tasks: TaskTracker) {
         let pending_declarations = PendingTicketCounter::default();
         let mut catch_up = CatchUp::Behind;
         loop {
             next_tick(DECLARATION_INTERVAL).await;
-            if self.takes_votes {
+            let view = self.view();
+            let role = view.role();
+            if role > self.highest_role() {
+                let file = self.role_file.clone();
+                _ = tasks.spawn_blocking(move || file.raise(role)).await;
+            }
+
+            let takes_votes = self.takes_votes(&view);
+            if takes_votes {
                 catch_up = self.advance_catch_up(catch_up);
             }
             let is_fit =
-                catch_up == CatchUp::Done && self.has_sound_disk_clock_and_state() && self.view().reaches_live_voters();
-            let Some(availability) = self.availability_to_declare(is_fit) else { continue };
+                catch_up == CatchUp::Done && self.has_sound_disk_clock_and_state() && view.reaches_live_voters();
+            let Some(availability) = self.availability_to_declare(takes_votes, is_fit) else { continue };
             if self.declared() != Some(availability) && pending_declarations.is_empty() && self.can_move_votes() {
                 self.proposals.push(Command::DeclareAvailability(availability), pending_declarations.new_ticket());
             }
@@ -130,7 +172,8 @@ impl OwnVote {
         // A spare declares `Leaving` even if it already has. The leader may have given it a vote just before applying
         // the earlier `Leaving`, and this node may not have received that swap yet. A new declaration follows any such
         // swap in the log, so once it is applied, this node knows whether it votes.
-        if self.takes_votes || self.declared() != Some(Availability::Leaving) {
+        let may_have_been_spare = self.has_setting || self.has_lost_vote.load(Ordering::Relaxed);
+        if may_have_been_spare || self.declared() != Some(Availability::Leaving) {
             tokio::select! {
                 () = self.declare_leaving() => {}
                 () = self.wait_for_loss_of_contact(READY_WITHOUT_LEADER_TIMEOUT) => {}
@@ -168,7 +211,11 @@ impl OwnVote {
 
     /// Why the cluster cannot yet afford to lose a voter, even with this node running; `None` if it can.
     pub fn unready_reason(&self) -> Option<String> {
-        self.view().unready_reason(self.takes_votes)
+        let view = self.view();
+        // The role is stored first, so that a node that has been ready is never on probation, not even after a crash.
+        let is_recording = self.is_on_probation() && view.role() > Role::Learner;
+        view.unready_reason(self.has_setting || view.is_former_voter(self.highest_role()))
+            .or_else(|| is_recording.then(|| "this node is storing its role".to_owned()))
     }
 
     /// If this node's exit would break the quorum, names the voters that are down, stalled or leaving.

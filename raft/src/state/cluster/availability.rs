@@ -18,7 +18,7 @@ impl State {
         self.get_row(&keys::meta_row_key(AVAILABILITY_ROW)).unwrap_or_default()
     }
 
-    /// True if a node has `node.take-votes`. Only such a node declares anything but `Leaving`.
+    /// True if a node has `node.take-votes`, or has lost its vote to one. All others declare only `Leaving`.
     pub(crate) fn has_node_that_takes_votes(&self) -> bool {
         self.availabilities().values().any(|availability| *availability != Availability::Leaving)
     }

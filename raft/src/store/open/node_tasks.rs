@@ -167,7 +167,8 @@ impl StartedRaftParts {
             expect: options.expected_voters(config).map(|voters| voters as u64),
             state: MembershipChangeState::default(),
         });
-        let own_vote = Arc::new(OwnVote::new(leadership.clone(), proposals.clone(), options.takes_votes));
+        let own_vote =
+            Arc::new(OwnVote::new(leadership.clone(), proposals.clone(), self.role_file.clone(), options.takes_votes));
         let raft_filter = Arc::new(RaftRequestFilter {
             openraft: RaftConsensus::new(consensus.raft.clone(), leader_contact.clone(), snapshot::verify_snapshot),
             consensus: consensus.clone(),
@@ -219,7 +220,7 @@ impl StartedRaftParts {
         tasks.spawn(cluster.divergence.clone().run());
         tasks.spawn(cluster.leadership.clone().run());
         tasks.spawn(cluster.members.clone().run());
-        tasks.spawn(cluster.own_vote.clone().run());
+        tasks.spawn(cluster.own_vote.clone().run(tasks.tracker.clone()));
     }
 
     fn spawn_file_tasks(&self, config: &StoreConfig, tasks: &StoreTasks) -> Arc<LogRetention> {

@@ -133,6 +133,29 @@ fn learner_with_a_voters_name_is_not_ready_until_it_has_replaced_that_voter() {
 }
 
 #[test]
+fn learner_counts_as_a_spare_once_it_covers_the_next_stop() {
+    let mut view = view_of(4);
+    assert_eq!(view.role(), Role::Learner);
+    view.member(4).availability = Some(Spare);
+    assert_eq!(view.role(), Role::Spare);
+    view.kill(3);
+    assert_eq!(view.role(), Role::Learner, "it has to replace n3 first");
+    view.voters = [1, 2, 3, 4].into();
+    view.is_changing = true;
+    assert_eq!(view.role(), Role::Learner, "the swap is not committed");
+    view.committed_voters = view.voters.clone();
+    assert_eq!(view.role(), Role::Voter);
+}
+
+#[test]
+fn only_a_learner_that_has_voted_is_a_former_voter() {
+    assert!(view_of(4).is_former_voter(Role::Voter));
+    assert!(!view_of(4).is_former_voter(Role::Spare));
+    assert!(!view_of(1).is_former_voter(Role::Voter), "it still votes");
+    assert!(!LocalView { me: 5, ..view_of(1) }.is_former_voter(Role::Voter), "it is not a member");
+}
+
+#[test]
 fn spare_must_reach_only_the_voters_that_stay() {
     let mut view = view_of(4);
     view.member(2).is_reachable = false;

@@ -130,7 +130,7 @@ fn a_vacancy_is_filled_by_the_first_learner_that_is_fit() {
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(4)));
 
     type MakeUnfit = fn(MemberStatus) -> MemberStatus;
-    let faults_and_reasons: [(MakeUnfit, &str); 4] = [
+    let faults_and_reasons: [(MakeUnfit, &str); 5] = [
         (|member| MemberStatus { lag: Some(5000), caught_up: false, ..member }, "5000 entries are missing"),
         (|member| MemberStatus { lag: Some(0), caught_up: false, ..member }, "kept up for 3 s"),
         (

@@ -2,7 +2,8 @@
 //! vote), and *forgetting* a silent learner, which drops it from the configuration but lets it join again.
 //!
 //! Invariants:
-//! - A swap changes neither the number of voters nor the set of members, and nothing swaps back.
+//! - A swap changes neither the number of voters nor the set of members.
+//! - Only a voter that is down or leaving loses its vote, so a former voter's return alone swaps nothing back.
 //! - A leaving voter counts as up, because it keeps running until the swap is committed (see `local_view`).
 
 use std::collections::BTreeSet;
