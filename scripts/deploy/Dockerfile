@@ -45,6 +45,7 @@ ENV MOIM_DATA=/var/lib/moim/node
 ENV TMPDIR=/var/lib/moim
 EXPOSE 3000 3200
 # This checks /livez, not /readyz: a node that waits for the others is healthy, and some orchestrators replace one that is not.
+# With node.take-votes, /livez fails until a new node has copied the data, so the start period must be longer than that.
 HEALTHCHECK --start-period=5m CMD ["moim", "probe"]
 ENTRYPOINT ["moim"]
 CMD ["serve"]

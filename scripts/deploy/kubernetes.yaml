@@ -137,6 +137,7 @@ spec:
             - { name: admin, containerPort: 3100 }
             - { name: peers, containerPort: 3200 }
           # A large data folder takes a while to open. /livez also succeeds while a node waits for the others.
+          # If you set node.take-votes, it fails until a new node has copied the data, so allow for that too.
           startupProbe:
             httpGet: { path: /livez, port: clients }
             periodSeconds: 2

@@ -162,6 +162,7 @@ impl Node {
     pub(crate) fn admission_gate(&self) -> AdmissionGate {
         let admission_health = self.health.clone();
         let readiness_health = self.health.clone();
+        let liveness_health = self.health.clone();
         let outcomes = self.sessions.metrics.outcomes.clone();
         AdmissionGate {
             admit: Arc::new(move || {
@@ -169,7 +170,7 @@ impl Node {
             }),
             ready: Arc::new(move || readiness_health.check_ready()),
             is_full: false,
-            live: Arc::new(|| Ok(())),
+            live: Arc::new(move || liveness_health.check_live()),
             balancers: self.drain.balancers.clone(),
         }
     }

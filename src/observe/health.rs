@@ -45,7 +45,7 @@ struct NodeHealthInner {
     serving: AtomicBool,
     /// Set after the leader was silent, until this node has caught up with what was committed meanwhile.
     catching_up: AtomicBool,
-    /// True once a decision has found this node ready. From then on, `Cause::NoVote` no longer applies.
+    /// True once this node or its predecessor has been ready. From then on, `Cause::NoVote` no longer applies.
     is_past_vote_check: AtomicBool,
     withdrawal: Mutex<Option<String>>,
 }
@@ -104,6 +104,12 @@ impl NodeHealth {
     /// True once [`Self::set_serving`] was called, even if something else has kept the node unready since.
     pub fn was_ever_ready(&self) -> bool {
         self.0.serving.load(Ordering::Relaxed)
+    }
+
+    /// Skips the vote check after an upgrade in place, which only a ready node begins. A node that has just been given
+    /// `node.take-votes` still has to become a spare.
+    pub(crate) fn inherit_vote_check(&self) {
+        self.0.is_past_vote_check.store(!internal::is_on_probation(&self.0.store), Ordering::Relaxed);
     }
 
     pub fn set_withdrawal(&self, why: Option<String>) {
@@ -203,6 +209,17 @@ impl NodeHealth {
     /// Readiness as reported to load balancers: `Ok`, or the word for the first reason against it.
     pub fn check_ready(&self) -> Result<(), &'static str> {
         self.balancer_unready_reasons().first().map_or(Ok(()), |reason| Err(reason.word))
+    }
+
+    /// Liveness: `Ok`, or the word for what keeps a new node with `node.take-votes` from becoming a spare.
+    ///
+    /// An autoscaling group uses one check both to replace an instance and to stop the next old one. So this fails
+    /// until the node can take over a vote, and never afterwards, when it may hold the last copy of the data.
+    pub(crate) fn check_live(&self) -> Result<(), &'static str> {
+        if !internal::is_on_probation(&self.0.store) {
+            return Ok(());
+        }
+        Err(self.not_ready_causes().first().map_or(Cause::NoVote, |reason| reason.cause).word())
     }
 
     pub fn check_admission(&self) -> Result<(), &'static str> {

@@ -162,12 +162,6 @@ impl HandlerResponse for Response {
     }
 }
 
-impl HandlerResponse for &'static str {
-    fn content(_: &mut SchemaGenerator) -> ContentSpec {
-        ContentSpec::text("text/plain")
-    }
-}
-
 /// An HTML page, with its headers already set.
 pub struct HtmlResponse(pub Response);
 

@@ -321,9 +321,12 @@ fn count_live_voters(store: &Store, status: &StoreStatus) -> usize {
     responding.filter(|id| is_live(**id)).count()
 }
 
-/// `GET /livez`
-pub async fn livez() -> &'static str {
-    "live"
+/// `GET /livez`: responds with one word.
+pub async fn livez(State(node): State<Arc<Node>>) -> Response {
+    match node.health.check_live() {
+        Ok(()) => "live".into_response(),
+        Err(word) => (StatusCode::SERVICE_UNAVAILABLE, word).into_response(),
+    }
 }
 
 /// `GET /readyz`: responds with one word. `?verbose` lists every reason, one per line, and explains why a learner has

@@ -93,7 +93,8 @@ impl LocalNode {
             Listener::Configured => {
                 for url in &urls {
                     let response = fetch_http_response(Method::GET, url, "/livez", PROBE_TIMEOUT).await;
-                    if matches!(response, Ok((StatusCode::OK, _))) {
+                    // A new node with `node.take-votes` responds with 503.
+                    if matches!(response, Ok((StatusCode::OK | StatusCode::SERVICE_UNAVAILABLE, _))) {
                         return url.clone();
                     }
                 }

@@ -24,7 +24,7 @@ pub struct AdmissionGate {
     pub admit: HealthCheckFn,
     /// `GET /readyz`: succeeds if a balancer should send clients.
     pub ready: HealthCheckFn,
-    /// `GET /livez`: succeeds unless the process should be restarted.
+    /// `GET /livez`: succeeds unless the node should be restarted or replaced.
     pub live: HealthCheckFn,
     /// True for a connection beyond the node's capacity. It gets one request, and only a liveness probe can succeed.
     pub is_full: bool,

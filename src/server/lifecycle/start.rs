@@ -82,6 +82,9 @@ impl NodeLauncher {
             upgrade,
         };
         let node = Arc::new(Node::new(parts));
+        if inheritance.is_some() {
+            node.health.inherit_vote_check();
+        }
 
         let tasks = NodeTasks::default();
         tasks.serve_operators_and_peers(&node, admin_port, tls.admin.clone());
