@@ -3,7 +3,7 @@
 //! | module | decides | acted on by |
 //! | --- | --- | --- |
 //! | `pace` | how fast a node closes its clients | `node::drain` |
-//! | `verdict` | whether a node fails users whom the old nodes serve | `node::service_monitor` |
+//! | `verdict` | whether a changed node fails users whom the old nodes serve | `node::service_monitor` |
 //! | `withdrawal` | whether a node with a problem leaves new clients to the others | `node::service_monitor` |
 //! | `gate` | whether a command may touch the next node | `cli::deploy` |
 //!

@@ -1,11 +1,15 @@
 //! The secret and header files that a node uses to authenticate to the application's backend.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use http::{HeaderName, HeaderValue};
 use moim_raft::user_file::FileWatcher;
 
 use super::{header_file::HeaderFile, signature::RequestSigner};
-use crate::config::FullConfig;
+use crate::config::{FullConfig, comparison};
+
+/// A fingerprint is so short that it cannot confirm a guess at a password in the headers.
+const FINGERPRINT_CHARS: usize = 3;
 
 #[derive(Default)]
 pub struct BackendCredentials {
@@ -31,6 +35,18 @@ impl BackendCredentials {
 
     pub fn webhook_headers(&self) -> &Arc<HeaderFile> {
         self.webhook_headers.as_ref().unwrap_or(&self.headers)
+    }
+
+    /// Tells nodes apart whose requests to `backend.url` and `hook.url` have different credentials. Empty without any.
+    pub fn fingerprint(&self) -> String {
+        if self.signer.watcher.files().is_empty() && self.headers.watcher.files().is_empty() {
+            return String::new();
+        }
+        let mut headers = self.headers.headers();
+        headers.extend(self.signer.headers("", Duration::ZERO, ""));
+        let line = |(name, value): (&HeaderName, &HeaderValue)| format!("{name}: {:?}\n", value.as_bytes());
+        let lines: BTreeSet<_> = headers.iter().map(line).collect();
+        comparison::fingerprint(&String::from_iter(lines)).chars().take(FINGERPRINT_CHARS).collect()
     }
 
     /// Returns a warning for each setting whose files are currently unusable.

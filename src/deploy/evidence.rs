@@ -14,13 +14,14 @@ use moim_raft::command::User;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, ClientCause, RECENT_WINDOW};
+use crate::limits::{
+    outcomes::{BACKEND_EVENT_CAUSE, ClientCause, RECENT_WINDOW},
+    usual_handshake::most_common,
+};
 
 /// A process has *proven* itself once it has served this many users. Refusals no longer count against it then.
 const SERVED_USERS_MAX: usize = 100;
 const REFUSED_USERS_MAX: usize = 1000;
-/// Bounds the quadratic search for the most frequent cause.
-const CAUSE_CANDIDATES_MAX: usize = 100;
 /// Maximum length of each list in a node's report.
 const REPORTED_MAX: usize = 256;
 
@@ -51,7 +52,7 @@ impl Fingerprint {
 }
 
 /// Why a known user's CONNECT was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectCause {
     pub cause: ClientCause,
     /// The token's issuer and audience, if one of them caused the refusal. A node refuses all tokens of one kind alike.
@@ -59,6 +60,12 @@ pub struct ConnectCause {
 }
 
 impl Evidence {
+    /// Forgets who was served and refused, once the deploy is complete or the node's rules have changed.
+    pub fn restart(&mut self) {
+        self.connects.restart();
+        self.messages.restart();
+    }
+
     pub fn record_credentials(&mut self, credentials: Fingerprint) {
         self.admitted_credentials.retain(|other| *other != credentials);
         if self.admitted_credentials.len() >= REPORTED_MAX {
@@ -125,7 +132,7 @@ impl<Cause> Default for UserOutcomes<Cause> {
     }
 }
 
-impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
+impl<Cause: Copy + Ord> UserOutcomes<Cause> {
     pub fn record_served(&mut self, user: &User) {
         self.recent_refusals.remove(user);
         if !self.is_proven() && !self.served.contains(user) {
@@ -156,8 +163,7 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         }
     }
 
-    /// Forgets who was served and refused, once the deploy is complete or the node's settings have changed.
-    pub fn restart(&mut self) {
+    fn restart(&mut self) {
         self.served.clear();
         self.refused.clear();
     }
@@ -166,21 +172,17 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         !self.served.is_empty()
     }
 
-    /// Returns the refused users if they are the majority and number at least `min`. An old node may report how many
-    /// users it refused, but not which. Each of these `unnamed_acquittals` leaves out one arbitrary user.
-    pub fn refused_majority(&self, min: usize, unnamed_acquittals: usize) -> Option<RefusedUsers<Cause>> {
+    /// Returns the refused users if they are the majority and number at least `min`.
+    pub fn refused_majority(&self, min: usize) -> Option<RefusedUsers<Cause>> {
         let counted = self.refused.iter().filter_map(|(user, refusal)| match refusal {
             Refusal::Counted(cause) => Some((user.clone(), *cause)),
             Refusal::Acquitted => None,
         });
-        let (refused, causes): (Vec<_>, Vec<_>) = counted.skip(unnamed_acquittals).unzip();
+        let (refused, causes): (Vec<_>, Vec<_>) = counted.unzip();
         if self.is_proven() || refused.len() < min || refused.len() <= self.served.len() {
             return None;
         }
-        let frequency = |cause: &&Cause| causes.iter().filter(|other| other == cause).count();
-        let candidates = causes.iter().take(CAUSE_CANDIDATES_MAX);
-        let most_frequent = *candidates.max_by_key(frequency)?;
-        Some(RefusedUsers { refused, served: self.served.len(), cause: most_frequent })
+        Some(RefusedUsers { refused, served: self.served.len(), cause: most_common(causes.into_iter())? })
     }
 
     /// Users who were refused in the last minute and have not been served since.

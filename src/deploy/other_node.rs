@@ -5,18 +5,14 @@ use std::collections::BTreeSet;
 use moim_raft::{NodeId, command::User};
 use serde::{Deserialize, Serialize};
 
-use super::evidence::Fingerprint;
+use super::{evidence::Fingerprint, withdrawal::WithdrawalReport};
 use crate::{
     limits::usual_handshake::UsualHandshake, observe::service::ServiceStatus, tls::acceptance::CertificateSummary,
 };
 
-/// A node's last report stays valid for this many consecutive unanswered requests.
-const MISSED_REPORTS_MAX: u32 = 3;
-
 #[derive(Clone, Debug, Default)]
 pub struct OtherNode {
     pub id: NodeId,
-    pub missed_reports: u32,
     /// Also true if the node has withdrawn or is full.
     pub is_ready: bool,
     /// True if its process started before this one.
@@ -27,8 +23,7 @@ pub struct OtherNode {
     pub service: Option<ServiceStatus>,
     /// `None` if the node's version does not report it.
     pub baseline: Option<Baseline>,
-    /// True if it is known to have different rules, even though its version may fingerprint them differently.
-    pub has_other_settings: bool,
+    pub withdrawal: WithdrawalReport,
 }
 
 /// The facts that a changed node compares itself with.
@@ -49,11 +44,26 @@ pub struct Baseline {
     pub shares_name: bool,
 }
 
+/// The rules and binary that a node runs.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DeployId {
+    rules: String,
+    program: String,
+}
+
+impl DeployId {
+    pub fn of(service: &ServiceStatus) -> Self {
+        Self { rules: service.rules.clone(), program: service.program.clone() }
+    }
+}
+
 impl OtherNode {
-    /// Counts a missed report. Returns `None` once the last one is too old.
-    pub fn after_missed_report(&self) -> Option<Self> {
-        let stale = Self { missed_reports: self.missed_reports + 1, ..self.clone() };
-        (self.missed_reports < MISSED_REPORTS_MAX).then_some(stale)
+    /// True if the node has refused this user or kind of token. Without a baseline, any refused session may be theirs.
+    pub fn may_have_refused(&self, user: &User, token_kind: Option<Fingerprint>) -> bool {
+        let Some(Baseline { refused_users, refused_token_kinds, .. }) = &self.baseline else {
+            return self.service.as_ref().is_some_and(|service| service.recent.sessions.refused_count() > 0);
+        };
+        refused_users.contains(user) || token_kind.is_some_and(|kind| refused_token_kinds.contains(&kind))
     }
 
     /// True if the node has a problem that should send new clients elsewhere.

@@ -22,7 +22,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 macro_rules! client_causes {
     ($($(#[$doc:meta])* $variant:ident = $label:literal,)*) => {
         /// Why a client was refused.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum ClientCause { $($(#[$doc])* $variant,)* }
 
         impl ClientCause {
@@ -293,14 +293,10 @@ impl OutcomeCounters {
         totals.since(oldest)
     }
 
-    pub(crate) fn client_totals(&self) -> Outcomes {
-        Outcomes { accepted: self.0.admitted.get(), refused: counts_by_cause(&self.0.refused_clients) }
-    }
-
     fn totals(&self) -> NodeOutcomes {
         let refused_events = counts_by_cause(&self.0.refused_events);
         NodeOutcomes {
-            clients: self.client_totals(),
+            clients: Outcomes { accepted: self.0.admitted.get(), refused: counts_by_cause(&self.0.refused_clients) },
             sessions: self.0.sessions.lock().clone(),
             events: Outcomes {
                 accepted: self.0.received_events.get().saturating_sub(refused_events.values().sum()),

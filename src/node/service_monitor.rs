@@ -6,13 +6,14 @@ use std::{
     collections::BTreeSet,
     sync::{
         OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
 use moim_raft::{NodeId, command::User};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::Node;
 use crate::{
@@ -21,7 +22,7 @@ use crate::{
     deploy::{
         other_node::{Baseline, OtherNode},
         verdict::{DeployVerdict, InheritedVerdict, Judge, OwnNode},
-        withdrawal::{describe_withdrawal, withdrawal_cause},
+        withdrawal::{Reports, Withdrawal, WithdrawalReport},
     },
     limits::{
         outcomes::cause,
@@ -29,7 +30,7 @@ use crate::{
     },
     observe::{
         metrics::PortCertificateExpiry,
-        service::{Certainty, ServiceProblem, ServiceStatus, problem_kind},
+        service::{Certainty, ServiceProblem, ServiceStatus, WITHDRAWAL_TEXT, problem_kind},
     },
     tls::PortTls,
 };
@@ -49,27 +50,33 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaces [`REPLY_TIMEOUT`] while no worker is ready. These clients stop counting once a worker is ready.
 const NO_WORKER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The last report of a live member stays valid for this many consecutive rounds in which one does not respond.
+const INCOMPLETE_ROUNDS_MAX: u32 = 3;
+
 const HANDSHAKE_SAMPLE_SIZE: usize = 100;
 const LOGGED_USERS_MAX: usize = 10;
 
 #[derive(Default)]
 pub struct ServiceMonitor {
-    /// The latest reports from the other nodes. Lock this before `judge`.
+    /// The latest reports from the other nodes. Lock this before `judge` and `withdrawal`.
     others: Mutex<Vec<OtherNode>>,
-    is_only_member: AtomicBool,
+    /// The number of consecutive rounds of reports in which a live member did not respond.
+    incomplete_rounds: AtomicU32,
+    /// Starts the next round early, because a new verdict needs fresh reports to withdraw the node.
+    pub needs_reports: Notify,
     /// True once any other node's certificate has had the same host name as this node's.
     shares_certificate_name: AtomicBool,
     judge: Mutex<Judge>,
     verdict: Mutex<Option<DeployVerdict>>,
+    withdrawal: Mutex<Withdrawal>,
     /// The kinds of problems that an operator has overridden for this process.
     overridden_kinds: Mutex<BTreeSet<String>>,
     settings_fingerprint: OnceLock<String>,
 }
 
 impl ServiceMonitor {
-    pub fn verdict(&self) -> Option<ServiceProblem> {
-        let why = self.verdict.lock().as_ref()?.to_string();
-        Some(ServiceProblem { admits_nobody: true, ..ServiceProblem::new(problem_kind::REFUSALS, why) })
+    pub fn withdrawal_report(&self) -> WithdrawalReport {
+        self.withdrawal.lock().report()
     }
 }
 
@@ -80,7 +87,7 @@ impl Node {
         let settings = self.service.settings_fingerprint.get_or_init(|| comparison::rules_fingerprint(&self.config));
         let keys = self.chat.auth.fingerprint();
         ServiceStatus {
-            rules: format!("{settings}{keys}"),
+            rules: format!("{settings}{keys}{}", self.credentials.fingerprint()),
             credentials: comparison::fingerprint(&format!("{:?} {} {keys}", self.config.auth, self.config.jwt.guests)),
             differs_from_peers: self.access_check.has_differences(),
             program: program_fingerprint().to_owned(),
@@ -120,34 +127,33 @@ impl Node {
         })
     }
 
-    /// Records the reports of all other members. `None` stands for a member that did not respond.
-    pub(crate) fn update_other_nodes(&self, reports: impl Iterator<Item = (NodeId, Option<OtherNode>)>) {
+    /// Records a round of reports from all other members. `None` stands for a member that did not respond.
+    pub(crate) fn update_other_nodes(&self, reports: Vec<(NodeId, Option<OtherNode>)>) {
+        let is_live = |id| self.store.read(|state| state.node(id).is_some_and(|node| node.live));
+        let is_complete = reports.iter().all(|(id, report)| report.is_some() || !is_live(*id));
+        let incomplete_rounds = if is_complete { 0 } else { self.service.incomplete_rounds.load(Relaxed) + 1 };
+        self.service.incomplete_rounds.store(incomplete_rounds, Relaxed);
+
+        // One late response from the last old node must not end a withdrawal.
         let previous = self.service.others.lock().clone();
-        // One late response from the last old node must not end a withdrawal. A node's previous report therefore stands
-        // until it is too stale, or the node is declared down.
         let previous_report = |id| {
-            let is_live = self.store.read(|state| state.node(id).is_some_and(|node| node.live));
-            if !is_live {
-                return None;
-            }
-            previous.iter().find(|other| other.id == id)?.after_missed_report()
+            let is_valid = incomplete_rounds <= INCOMPLETE_ROUNDS_MAX && is_live(id);
+            previous.iter().find(|other| is_valid && other.id == id).cloned()
         };
-        let reports: Vec<_> = reports.map(|(id, report)| report.or_else(|| previous_report(id))).collect();
-        let have_all_reported = reports.iter().all(Option::is_some);
-        self.service.is_only_member.store(reports.is_empty(), Relaxed);
-        let others: Vec<_> = reports.into_iter().flatten().collect();
+        let member_count = reports.len();
+        let others: Vec<_> =
+            reports.into_iter().filter_map(|(id, report)| report.or_else(|| previous_report(id))).collect();
         self.record_shared_certificate_name(&others);
 
         let own = self.service_status();
+        let is_uniform = others.len() == member_count && !others.iter().any(|other| other.may_decide_otherwise(&own));
         let handshakes = self.sessions.metrics.outcomes.handshakes();
-        self.service.judge.lock().observe(
-            &own,
-            &others,
-            have_all_reported,
-            &mut self.sessions.evidence.lock(),
-            handshakes,
-        );
+        self.service.judge.lock().observe(&own, &others, is_uniform, &mut self.sessions.evidence.lock(), handshakes);
+        self.service.withdrawal.lock().observe(&others, is_uniform);
         *self.service.others.lock() = others;
+        if is_complete {
+            self.update_service(Reports::Fresh);
+        }
     }
 
     fn record_shared_certificate_name(&self, others: &[OtherNode]) {
@@ -157,9 +163,16 @@ impl Node {
         self.service.shares_certificate_name.fetch_or(shares_name, Relaxed);
     }
 
-    /// Updates this node's verdict and readiness, and tells `refusal_delay` whether an old node may admit the clients
-    /// that this node refuses. Call it periodically.
+    /// Updates this node's verdict and readiness between two rounds of reports. Call it periodically.
     pub(crate) fn check_service(&self) {
+        let is_stale = self.service.incomplete_rounds.load(Relaxed) > INCOMPLETE_ROUNDS_MAX;
+        self.update_service(if is_stale { Reports::Stale } else { Reports::Recent });
+        self.sessions.refusal_delay.forget_old_refusals();
+        self.sessions.refusal_holds.forget_old_refusals();
+    }
+
+    /// Also tells `refusal_delay` whether an old node may admit the clients that this node refuses.
+    fn update_service(&self, reports: Reports) {
         let others = self.service.others.lock();
         let lacks_worker = self.workers.status().is_some_and(|workers| !workers.has_ready_worker());
         self.count_clients_without_reply(lacks_worker);
@@ -168,22 +181,30 @@ impl Node {
         // Collect the problems again, because the new verdict is one of them.
         own.problems = self.service_problems();
 
-        let cause = withdrawal_cause(self.store.node(), &own, &others);
+        let cause = self.service.withdrawal.lock().decide(self.store.node(), &own, &others, reports);
         self.health.set_withdrawal(cause.map(|cause| describe_withdrawal(&self.config.name, &own, cause)));
 
         let has_old_node = others.iter().any(|other| other.is_older_and_differs_from(&own));
-        self.sessions.refusal_delay.set_old_node_may_admit(has_old_node);
-        self.sessions.refusal_delay.forget_old_refusals();
-        self.sessions.refusal_holds.forget_old_refusals();
+        self.sessions.refusal_delay.update(has_old_node, self.service.verdict.lock().is_some());
     }
 
     /// Puts the node back into service despite its current problems, for the life of this process.
     pub(crate) fn override_withdrawal(&self) {
-        for problem in self.service_problems().into_iter().filter(|problem| problem.admits_nobody) {
+        let own = self.service_status();
+        self.service.withdrawal.lock().share_override(&own);
+        for problem in own.problems.into_iter().filter(|problem| problem.admits_nobody) {
             tracing::warn!("an operator has put this node into service, although: {}", problem.why);
             self.service.overridden_kinds.lock().insert(problem.kind);
         }
         self.check_service();
+    }
+
+    pub(crate) fn verdict(&self) -> Option<ServiceProblem> {
+        self.service.verdict.lock().as_ref().map(|verdict| self.verdict_as_problem(verdict))
+    }
+
+    fn verdict_as_problem(&self, verdict: &DeployVerdict) -> ServiceProblem {
+        verdict.to_problem(!self.config.chat_namespaces().is_empty())
     }
 
     pub(crate) fn verdict_for_successor(&self) -> Option<InheritedVerdict> {
@@ -206,21 +227,22 @@ impl Node {
             let mut own = OwnNode {
                 service,
                 evidence: &mut evidence,
-                clients: outcomes.client_totals(),
                 refused_handshakes: outcomes.handshakes().refusals(),
                 certificate: certificate.as_ref(),
                 lacks_worker,
                 has_reached_backend: self.chat.hooks.as_ref().is_some_and(|hooks| hooks.failures.has_responded()),
-                is_only_member: self.service.is_only_member.load(Relaxed),
             };
             judge.verdict(&mut own, others)
         };
 
-        let is_overridden = self.service.overridden_kinds.lock().contains(problem_kind::REFUSALS);
+        let new_verdict = new_verdict.filter(|verdict| {
+            let is_overridden_here = self.service.overridden_kinds.lock().contains(problem_kind::REFUSALS);
+            !is_overridden_here && !self.service.withdrawal.lock().overrides(service, &self.verdict_as_problem(verdict))
+        });
         let mut verdict = self.service.verdict.lock();
-        let had_verdict = verdict.is_some();
-        *verdict = if is_overridden { None } else { new_verdict };
+        let had_verdict = std::mem::replace(&mut *verdict, new_verdict).is_some();
         if !had_verdict && let Some(verdict) = &*verdict {
+            self.service.needs_reports.notify_one();
             let users: Vec<_> = verdict.refused_users().iter().take(LOGGED_USERS_MAX).map(User::as_str).collect();
             tracing::warn!(?users, "this node fails its deploy check: {verdict}");
         }
@@ -260,7 +282,7 @@ impl Node {
         let mut problems: Vec<_> = self.authentication_problem().into_iter().collect();
         problems.extend(certificates);
         problems.extend(warnings);
-        problems.extend(self.service.verdict());
+        problems.extend(self.verdict());
 
         let overridden_kinds = self.service.overridden_kinds.lock();
         for problem in &mut problems {
@@ -293,7 +315,7 @@ impl Node {
                 } else if hook.failures.has_responded() {
                     Certainty::Uncertain
                 } else {
-                    Certainty::IfRulesDiffer
+                    Certainty::IfChanged
                 };
                 Some(ServiceProblem {
                     admits_nobody: failure.age < HOOK_FAILURE_TTL,
@@ -303,6 +325,19 @@ impl Node {
             }
         }
     }
+}
+
+fn describe_withdrawal(name: &str, own: &ServiceStatus, cause: &ServiceProblem) -> String {
+    let why = &cause.why;
+    let has_had_clients = || own.last_admission_ms.is_some() || own.recent.events.refused_count() > 0;
+    let reason = if cause.kind != problem_kind::REFUSALS {
+        format!("{WITHDRAWAL_TEXT}, while another one can: {why}")
+    } else if has_had_clients() {
+        format!("this node refuses what the old nodes accept: {why}. Compare their settings")
+    } else {
+        format!("{WITHDRAWAL_TEXT}: {why}. Compare its settings with those of the other nodes")
+    };
+    format!("{reason}. To override this, run \"moim undrain {name}\"")
 }
 
 fn expired_certificate_problem(certificate: &PortCertificateExpiry) -> Option<ServiceProblem> {

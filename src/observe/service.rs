@@ -27,7 +27,7 @@ const FAILING_SHARE_DIVISOR: u64 = 10;
 #[serde(default)]
 #[schemars(!default, rename = "Service")]
 pub struct ServiceStatus {
-    /// Fingerprint of the settings and keys that decide which clients and events are accepted.
+    /// Fingerprint of the settings, keys and backend credentials that decide which clients and events are accepted.
     pub rules: String,
     /// Fingerprint of the part of the rules that decides whether a token is needed, and which signatures are valid.
     pub credentials: String,
@@ -66,13 +66,15 @@ pub struct ServiceProblem {
     pub(crate) certainty: Certainty,
 }
 
-/// How certain it is that a problem lies with the node, and was not provoked by a client's data.
+/// How certain it is that a problem lies with the node, and keeps every client out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Certainty {
     #[default]
     Certain,
-    /// The dependency has never worked for this process, so the node's settings may be wrong.
-    IfRulesDiffer,
+    /// Other nodes do better, but the difference may be intended, or concern only some clients.
+    Likely,
+    /// The node is at fault only if one with other rules or another binary does better.
+    IfChanged,
     /// The dependency is reachable, and has worked before.
     Uncertain,
 }

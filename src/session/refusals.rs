@@ -22,6 +22,9 @@ use crate::{
 
 /// How long a refusal may be delayed. A client that reaches no other node in this time must learn that it is refused.
 const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(15);
+/// Replaces [`REFUSAL_DELAY_MAX`] at a node with a verdict. A balancer may keep choosing that node until an operator
+/// acts, because only one node can withdraw.
+const FAULTY_NODE_REFUSAL_DELAY_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Default)]
 pub struct RefusedClient {
@@ -37,23 +40,34 @@ pub struct RefusedClient {
 #[derive(Default)]
 pub struct RefusalDelay {
     old_node_may_admit: AtomicBool,
+    has_verdict: AtomicBool,
     /// When each known client was first refused. The table needs no limit, because strangers cannot add to it.
     first_refusals: Mutex<BTreeMap<PidHash, Instant>>,
 }
 
 impl RefusalDelay {
-    /// Records whether a node that started before this one has different rules or a different binary.
-    pub fn set_old_node_may_admit(&self, may_admit: bool) {
-        self.old_node_may_admit.store(may_admit, Relaxed);
+    /// An old node may admit a client if it started before this one, and has different rules or a different binary.
+    pub fn update(&self, old_node_may_admit: bool, has_verdict: bool) {
+        self.old_node_may_admit.store(old_node_may_admit, Relaxed);
+        self.has_verdict.store(has_verdict, Relaxed);
     }
 
     pub fn old_node_may_admit(&self) -> bool {
         self.old_node_may_admit.load(Relaxed)
     }
 
-    /// Forgets refusals that are too old to be counted. Call it periodically.
+    /// Forgets refusals that are too old to be counted or delayed. Call it periodically.
     pub fn forget_old_refusals(&self) {
-        self.first_refusals.lock().retain(|_, at| at.elapsed() < RECENT_WINDOW);
+        let retention = RECENT_WINDOW.max(self.delay_max() * 2);
+        self.first_refusals.lock().retain(|_, at| at.elapsed() < retention);
+    }
+
+    fn delay_max(&self) -> Duration {
+        match (self.old_node_may_admit(), self.has_verdict.load(Relaxed)) {
+            (false, _) => Duration::ZERO,
+            (true, false) => REFUSAL_DELAY_MAX,
+            (true, true) => FAULTY_NODE_REFUSAL_DELAY_MAX,
+        }
     }
 
     /// Records a refusal, and returns the time since the client's first one. `None` if this is the first.
@@ -94,9 +108,7 @@ impl Sessions {
             evidence.record_refused_token_kind(kind);
         }
 
-        let is_delayed = is_evidence
-            && self.refusal_delay.old_node_may_admit()
-            && since_first_refusal.unwrap_or_default() < REFUSAL_DELAY_MAX;
+        let is_delayed = is_evidence && since_first_refusal.unwrap_or_default() < self.refusal_delay.delay_max();
         if is_delayed { ConnectRefusal::Cut } else { refusal }
     }
 

@@ -29,13 +29,16 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
     let mut tick = interval(TIMELINE_SAMPLE_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        tick.tick().await;
+        tokio::select! {
+            _ = tick.tick() => {}
+            () = node.service.needs_reports.notified() => {}
+        }
         let status = node.store.status();
         let reports = node_reports::fetch_node_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
 
         let others = status.peers.iter().filter(|(id, _)| *id != status.node);
         let other_node = |id: NodeId| reports.get(&id).map(|report| report.as_other_node(id, node));
-        node.update_other_nodes(others.map(|(id, _)| (*id, other_node(*id))));
+        node.update_other_nodes(others.map(|(id, _)| (*id, other_node(*id))).collect());
 
         let leader = health::recently_seen_leader(&status);
         let voters = status.peers.iter().filter(|(id, _)| status.voters.contains(id));

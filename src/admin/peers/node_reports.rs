@@ -9,10 +9,13 @@ use moim_raft::{
     resolver,
 };
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    deploy::other_node::{Baseline, OtherNode},
+    deploy::{
+        other_node::{Baseline, OtherNode},
+        withdrawal::WithdrawalReport,
+    },
     node::{
         Node,
         queue_ages::{QueueAge, age_warnings, queue_ages},
@@ -75,9 +78,9 @@ pub struct NodeStatusReport {
     /// `None` if the node's version does not report it.
     #[serde(default)]
     baseline: Option<Baseline>,
-    /// Only the last release without `baseline` sends this field. Its presence identifies that release.
-    #[serde(default, skip_serializing)]
-    restrictions: Option<IgnoredAny>,
+    /// `None` if the node's version does not report it.
+    #[serde(default)]
+    withdrawal: Option<WithdrawalReport>,
     /// The voters that did not respond to this node's last probe.
     #[serde(default)]
     pub unreachable: Vec<NodeId>,
@@ -139,24 +142,18 @@ impl NodeStatusReport {
 
     /// Converts the report of node `id` into the facts against which `this_node` judges its own service.
     pub fn as_other_node(&self, id: NodeId, this_node: &Node) -> OtherNode {
-        let own_service = this_node.service_status();
-        // The release that sends `restrictions` fingerprints its rules as this one does, so they can be compared. For
-        // any other release, we only know whether some node has broadcast different settings.
-        let has_comparable_rules = self.restrictions.is_some();
-        let has_other_settings = match &self.service {
-            Some(service) if has_comparable_rules => service.rules != own_service.rules,
-            _ => own_service.differs_from_peers == Some(true),
-        };
+        // A version that does not say why it has withdrawn is assumed to have a verdict.
+        let is_by_verdict = self.service.as_ref().is_some_and(|service| service.withdrawn);
+        let assumed_withdrawal = WithdrawalReport { is_by_verdict, ..WithdrawalReport::default() };
         OtherNode {
             id,
-            missed_reports: 0,
             is_ready: self.ready,
             is_older: self.uptime > this_node.started_at.elapsed().as_secs(),
             sockets: self.sockets,
             has_worker: self.workers.as_ref().is_some_and(WorkersStatus::has_ready_worker),
             service: self.service.clone(),
             baseline: self.baseline.clone(),
-            has_other_settings,
+            withdrawal: self.withdrawal.clone().unwrap_or(assumed_withdrawal),
         }
     }
 
@@ -202,7 +199,7 @@ impl NodeStatusReport {
             service: Some(service),
             last_backup: node.last_backup.get(),
             baseline: Some(node.baseline()),
-            restrictions: None,
+            withdrawal: Some(node.service.withdrawal_report()),
             unreachable: status.voters.iter().copied().filter(is_unreachable).collect(),
         }
     }
@@ -214,10 +211,10 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let store_warnings = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
     let limits = if status.started { limits_warning(node) } else { None };
     // Once the node has withdrawn, the verdict is reported in `why` instead.
-    let verdict = match node.service.verdict() {
-        Some(problem) if node.health.withdrawal().is_none() => Some(problem.why),
-        _ => None,
-    };
+    let verdict = node
+        .verdict()
+        .filter(|_| node.health.withdrawal().is_none())
+        .map(|problem| format!("{}. If that is intended, run \"moim undrain {}\"", problem.why, node.config.name));
     store_warnings
         .chain(resolver::problems().iter().map(ToString::to_string))
         .chain(node.capacity.full_reason())

@@ -36,7 +36,8 @@ pub struct DrainCommand {
 
 #[derive(Args)]
 #[command(after_help = "\
-On a node that is not draining, the command overrides a withdrawal until the node is restarted or upgraded.
+On a node that is not draining, the command overrides a withdrawal. If the node failed its deploy check, no other node
+with the same settings and binary withdraws for that either.
 
 Example:
   moim undrain node2 --admin 127.0.0.1:3101")]
@@ -119,9 +120,7 @@ impl UndrainCommand {
         let is_withdrawn = |node: &NodeStatus| node.service.as_ref().is_some_and(|service| service.withdrawn);
         let was_draining = before.draining == Some(true);
         let outcome = match node_readiness(now) {
-            Ok(()) if is_withdrawn(before) => {
-                format!("{name} is in service again: its withdrawal is overridden until its next restart or upgrade.")
-            }
+            Ok(()) if is_withdrawn(before) => format!("{name} is in service again: its withdrawal is overridden."),
             Ok(()) => format!("{name} is in service again."),
             Err(_) if is_withdrawn(now) && !was_draining => {
                 return Err(CliError::failed(format!(

@@ -37,7 +37,8 @@ pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
     // Without a history, it is unknown which nodes were restarted, so all are treated as if they were.
     let restarted: Vec<_> =
         now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
-    let mut objections: Vec<_> = restarted.iter().filter_map(|node| verdict_objection(now, node)).collect();
+    let new = now.nodes.iter().filter(|node| history.is_restarted(node) || history.at_beginning(node).is_none());
+    let mut objections: Vec<_> = new.filter_map(|node| verdict_objection(now, node)).collect();
     if objections.is_empty() {
         objections.extend(refused_sessions(history, &restarted, step));
     }

@@ -6,6 +6,7 @@
 //! | `begin [allow_refusals] [no_history]` | begins a deploy from the current state |
 //! | `begin_upgrade NAME [allow_refusals]` | the same for `moim upgrade` |
 //! | `restart NAME [PATH=VALUE…]` | the deploy restarts a node, which comes back with these fields |
+//! | `join NAME` | a new node joins |
 //! | `crash NAME` | a node restarts unexpectedly |
 //! | `assume_planned` | counts such restarts as steps of someone else's deploy |
 //! | `set NAME PATH=VALUE…` | sets fields of a node's status; `*` names all nodes |
@@ -28,6 +29,13 @@ struct GateRunner {
     nodes: Vec<Value>,
     gate: Option<Gate>,
     now: Duration,
+}
+
+fn healthy_voter(name: &str) -> Value {
+    json!({
+        "id": name, "name": name, "role": "voter", "leader": false, "ready": true, "live": true, "lag": 0,
+        "incarnation": 1, "uptime": 1000, "version": "v1", "client": "host:3000", "service": { "rules": "old" },
+    })
 }
 
 impl GateRunner {
@@ -101,15 +109,10 @@ impl goldenscript::Runner for GateRunner {
         let words: Vec<_> = command.args.iter().filter(|arg| arg.key.is_none()).map(|arg| arg.value.as_str()).collect();
         match (command.name.as_str(), &words[..]) {
             ("cluster", names) => {
-                let node = |name: &&str| {
-                    json!({
-                        "id": name, "name": name, "role": "voter", "leader": *name == names[0], "ready": true, "live": true,
-                        "lag": 0, "incarnation": 1, "uptime": 1000, "version": "v1", "client": "host:3000",
-                        "service": { "rules": "old" },
-                    })
-                };
-                *self = Self { nodes: names.iter().map(node).collect(), ..Self::default() };
+                *self = Self { nodes: names.iter().map(|name| healthy_voter(name)).collect(), ..Self::default() };
+                self.nodes[0]["leader"] = json!(true);
             }
+            ("join", [name]) => self.nodes.push(healthy_voter(name)),
             ("begin", options) => {
                 let status = self.status()?;
                 let before = if options.contains(&"no_history") { None } else { Some(status) };

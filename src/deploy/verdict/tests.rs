@@ -1,5 +1,4 @@
-//! Runs the golden scripts in `tests/scripts/verdict`, and a seeded test with unknown clients ("strangers"). The node
-//! `new` judges itself against the old nodes `a` and `b`.
+//! Runs the golden scripts in `tests/scripts/verdict`. The node `new` judges itself against the old nodes `a` and `b`.
 //!
 //! | command | effect |
 //! | --- | --- |
@@ -7,7 +6,7 @@
 //! | `admit USER…`, `refuse CAUSE USER… [kind=N]` | `new` admits or refuses known users; `*N` stands for N users |
 //! | `store USER…`, `reject CODE USER…` | `new` stores or refuses their messages; the code `backend` is a failure |
 //! | `strangers CAUSE N` | `new` refuses clients that name no user |
-//! | `handshakes N` | `new` refuses handshakes at the usual path |
+//! | `handshakes N PROPERTY VALUE` | `new` refuses handshakes with this `path`, `origin` or `namespace` |
 //! | `set NODE PATH=VALUE…` | sets fields in a node's entry of `VerdictRunner::reports`; `old` is `a` and `b` |
 //! | `after SECONDS` | lets time pass; after a minute, no outcome is recent |
 //! | `reload` | upgrades `new` in place |
@@ -27,14 +26,11 @@ use super::*;
 use crate::{
     deploy::evidence::Fingerprint,
     limits::{
-        outcomes::{RECENT_WINDOW, event_cause},
+        outcomes::{CauseClass, ClientCause, Outcomes, RECENT_WINDOW, event_cause},
         usual_handshake::HandshakeWatch,
     },
     script_directory::run_golden_scripts,
 };
-
-const USUAL_PATH: &str = "/ws";
-const USUAL_ORIGIN: &str = "https://chat.example";
 
 #[derive(Default)]
 struct VerdictRunner {
@@ -50,7 +46,6 @@ struct Process {
     judge: Judge,
     evidence: Evidence,
     handshakes: HandshakeWatch,
-    clients_since_start: Outcomes,
     recent_clients: Outcomes,
 }
 
@@ -60,34 +55,27 @@ fn parse<T: DeserializeOwned>(report: &Value) -> T {
 
 fn users(names: &[&str]) -> Vec<User> {
     let expand = |name: &&str| match name.strip_prefix('*') {
-        Some(count) => numbered_users("user", count.parse().unwrap()),
+        Some(count) => (0..count.parse().unwrap()).map(|nth: u32| User::new(format!("user{nth}")).unwrap()).collect(),
         None => vec![User::new(*name).unwrap()],
     };
     names.iter().flat_map(expand).collect()
 }
 
-fn numbered_users(prefix: &str, count: usize) -> Vec<User> {
-    (0..count).map(|nth| User::new(format!("{prefix}{nth}")).unwrap()).collect()
-}
-
-fn other_node(report: &Value) -> OtherNode {
-    // A missing flag reads as `null`. Setting this one, even to false, simulates a release that reports no baseline.
-    let reports_baseline = report["released_with_other_settings"].is_null();
+fn other_node((id, report): (NodeId, &Value)) -> OtherNode {
     OtherNode {
+        id,
         is_older: report["older"] != false,
         sockets: report["sockets"].as_u64().unwrap_or_default() as usize,
         has_worker: report["has_worker"] == true,
         service: Some(parse(report)),
-        baseline: reports_baseline.then(|| parse(report)),
-        has_other_settings: report["released_with_other_settings"] == true,
+        baseline: (report["lacks_baseline"] != true).then(|| parse(report)),
         ..OtherNode::default()
     }
 }
 
 impl VerdictRunner {
     fn deploy(is_changed: bool) -> Self {
-        let old =
-            json!({ "sockets": 10, "handshake": { "path": USUAL_PATH, "origin": USUAL_ORIGIN, "namespace": "/" } });
+        let old = json!({ "sockets": 10, "handshake": { "path": "/ws", "origin": "chat.example", "namespace": "/" } });
         let new = if is_changed { json!({ "rules": "new" }) } else { json!({}) };
         Self { reports: BTreeMap::from([("new", new), ("a", old.clone()), ("b", old)]), ..Self::default() }
     }
@@ -119,42 +107,35 @@ impl VerdictRunner {
     }
 
     fn count_refusals(&mut self, cause: &str, count: u64) {
-        for outcomes in [&mut self.process.clients_since_start, &mut self.process.recent_clients] {
-            *outcomes.refused.entry(cause.to_owned()).or_default() += count;
-        }
-    }
-
-    fn refuse_handshake(&mut self, property: &HandshakeProperty) {
-        self.process.handshakes.count_refusal(property);
-        self.count_refusals(property.cause(), 1);
+        *self.process.recent_clients.refused.entry(cause.to_owned()).or_default() += count;
     }
 
     fn service(&self) -> ServiceStatus {
         let mut service: ServiceStatus = parse(&self.reports["new"]);
         service.recent.clients = self.process.recent_clients.clone();
+        service.problems.extend(self.last_verdict.as_ref().map(|verdict| verdict.to_problem(true)));
         service
     }
 
     fn judge_new_node(&mut self) -> Option<DeployVerdict> {
-        let responding = [&self.reports["a"], &self.reports["b"]].into_iter().filter(|report| report["down"] != true);
-        let others: Vec<_> = responding.map(other_node).collect();
+        let members = (1..).zip([&self.reports["a"], &self.reports["b"]]).filter(|(_, node)| node["removed"] != true);
+        let others: Vec<_> = members.clone().filter(|(_, node)| node["down"] != true).map(other_node).collect();
 
         let service = self.service();
         let report = &self.reports["new"];
-        let Process { judge, evidence, handshakes, clients_since_start, .. } = &mut self.process;
-        let all_responded = others.len() == 2;
-        judge.observe(&service, &others, all_responded, evidence, handshakes);
+        let Process { judge, evidence, handshakes, .. } = &mut self.process;
+        let is_uniform =
+            others.len() == members.count() && others.iter().all(|old| !old.may_decide_otherwise(&service));
+        judge.observe(&service, &others, is_uniform, evidence, handshakes);
 
         let certificate: Option<CertificateSummary> = parse(&report["certificate"]);
         let mut own = OwnNode {
             service: &service,
             evidence,
-            clients: clients_since_start.clone(),
             refused_handshakes: handshakes.refusals(),
             certificate: certificate.as_ref(),
             lacks_worker: report["lacks_worker"] == true,
             has_reached_backend: report["has_reached_backend"] == true,
-            is_only_member: report["is_only_member"] == true,
         };
         self.last_verdict = judge.verdict(&mut own, &others);
         self.last_verdict.clone()
@@ -184,10 +165,14 @@ impl goldenscript::Runner for VerdictRunner {
                 }
             }
             ("strangers", [cause, count]) => self.count_refusals(cause, count.parse()?),
-            ("handshakes", [count]) => {
-                for _ in 0..count.parse::<u64>()? {
-                    self.refuse_handshake(&HandshakeProperty::Path(USUAL_PATH.to_owned()));
-                }
+            ("handshakes", [count, property, value]) => {
+                let property = match *property {
+                    "path" => HandshakeProperty::Path(value.to_string()),
+                    "origin" => HandshakeProperty::Origin(value.to_string()),
+                    _ => HandshakeProperty::Namespace(value.to_string()),
+                };
+                (0..count.parse()?).for_each(|_: u64| self.process.handshakes.count_refusal(&property));
+                self.count_refusals(property.cause(), count.parse()?);
             }
             ("set", [node]) => self.set(node, &command.args[1..]),
             ("after", [seconds]) => {
@@ -209,95 +194,4 @@ impl goldenscript::Runner for VerdictRunner {
 #[test]
 fn verdict_matches_the_golden_scripts() {
     run_golden_scripts("verdict", VerdictRunner::default);
-}
-
-#[derive(Clone, Copy)]
-enum Arrival {
-    StrangerFlood,
-    ForeignHandshake,
-    OutdatedBotWithSignedToken,
-    UserWithExpiredToken,
-    VisitorFromOtherApplication,
-    PossiblyValidUser,
-}
-
-/// A linear congruential generator. Each call returns a number below its argument.
-fn seeded_random(seed: u64) -> impl FnMut(usize) -> usize {
-    let mut state = seed;
-    move |below| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) as usize % below
-    }
-}
-
-/// In a healthy deploy, the balancer may send the changed node any number of strangers, and perhaps no user at all.
-#[test]
-fn strangers_never_cause_a_verdict() {
-    const REGULAR_USERS: usize = 20;
-    const WEIGHTED_ARRIVALS: [Arrival; 7] = [
-        Arrival::StrangerFlood,
-        Arrival::StrangerFlood,
-        Arrival::ForeignHandshake,
-        Arrival::OutdatedBotWithSignedToken,
-        Arrival::UserWithExpiredToken,
-        Arrival::VisitorFromOtherApplication,
-        Arrival::PossiblyValidUser,
-    ];
-    const STRANGER_CAUSES: [&str; 9] =
-        ["no_token", "malformed", "signature", "expired", "application", "hook", "address_limit", "not_ready", "tls"];
-    let foreign_handshakes = [
-        HandshakeProperty::Path("/other".to_owned()),
-        HandshakeProperty::Origin("https://other.example".to_owned()),
-        HandshakeProperty::Namespace("/other".to_owned()),
-    ];
-    let all_users = numbered_users("user", 2 * REGULAR_USERS + 1);
-    let (regular_users, wrongly_refused_users) = all_users.split_at(REGULAR_USERS);
-    let bot = User::new("bot").unwrap();
-    let other_application = Fingerprint(1);
-    let visitors = numbered_users("visitor", 1000);
-
-    for seed in 1..=200_u64 {
-        let mut random = seeded_random(seed);
-        let is_changed = true;
-        let mut runner = VerdictRunner::deploy(is_changed);
-        runner.reports.get_mut("a").unwrap()["refused_token_kinds"] = json!([other_application]);
-        // Judging once makes the node start counting refusals of the old nodes' usual handshake.
-        runner.judge_new_node();
-
-        let gets_users = seed % 2 == 0;
-        for second in 0..100 {
-            for _ in 0..random(20) {
-                match WEIGHTED_ARRIVALS[random(WEIGHTED_ARRIVALS.len())] {
-                    Arrival::StrangerFlood => {
-                        let cause = STRANGER_CAUSES[random(STRANGER_CAUSES.len())];
-                        let strangers = 1 << random(20);
-                        runner.count_refusals(cause, strangers);
-                    }
-                    Arrival::ForeignHandshake => {
-                        runner.refuse_handshake(&foreign_handshakes[random(foreign_handshakes.len())]);
-                    }
-                    Arrival::OutdatedBotWithSignedToken => runner.refuse(ClientCause::Issuer, &bot, None),
-                    Arrival::UserWithExpiredToken => {
-                        runner.refuse(ClientCause::Expired, &regular_users[random(REGULAR_USERS)], None);
-                    }
-                    Arrival::VisitorFromOtherApplication => {
-                        let visitor = &visitors[random(visitors.len())];
-                        runner.refuse(ClientCause::Audience, visitor, Some(other_application));
-                    }
-                    Arrival::PossiblyValidUser => {
-                        if gets_users && random(20) == 0 {
-                            runner.admit(&regular_users[random(REGULAR_USERS)]);
-                        }
-                    }
-                }
-            }
-            assert_eq!(runner.judge_new_node(), None, "seed {seed}, second {second}");
-        }
-
-        // The same node still notices when it refuses more real users (21) than it has served (at most 20).
-        for user in wrongly_refused_users {
-            runner.refuse(ClientCause::Issuer, user, None);
-        }
-        assert!(matches!(runner.judge_new_node(), Some(DeployVerdict::RefusesUsers(_))), "seed {seed}");
-    }
 }

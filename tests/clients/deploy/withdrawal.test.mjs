@@ -9,8 +9,9 @@ import { Backend } from "../harness/backend.mjs";
 import { adminOf, moim } from "../harness/cli.mjs";
 import { Client, closeAll } from "../harness/client.mjs";
 import { withCluster } from "../harness/cluster.mjs";
+import { Fleet, TAKE_VOTES, namesOf } from "../harness/fleet.mjs";
 import { http } from "../harness/http.mjs";
-import { SignedBackend, refusal } from "../harness/signed_backend.mjs";
+import { SignedBackend, newWebhookSecret, refusal } from "../harness/signed_backend.mjs";
 import { newSecret, token } from "../harness/tokens.mjs";
 import { eventually } from "../harness/wait.mjs";
 import { withWorkers } from "../workers/support/harness.mjs";
@@ -25,12 +26,15 @@ const readiness = async (node) => (await http(node.client, "/readyz")).text;
 const withdraws = (node) =>
   eventually(`${node.name} withdraws`, async () => (await readiness(node)) === "cannot_admit");
 
+/// Waits until a node that starts now counts as newer than the others. Nodes compare their uptimes in whole seconds.
+const areOldEnough = (cluster, via) =>
+  eventually("the nodes are old enough", async () =>
+    (await cluster.admin(via, "/v1/cluster")).nodes.every(({ uptime }) => uptime >= 2),
+  );
+
 /// Restarts a node with these variables, and no others of its own.
 async function change(cluster, node, env) {
-  // Nodes compare their uptimes in whole seconds.
-  await eventually("the nodes are old enough", async () =>
-    (await cluster.admin(node, "/v1/cluster")).nodes.every(({ uptime }) => uptime >= 2),
-  );
+  await areOldEnough(cluster, node);
   node.env = env;
   await cluster.restart(node);
   const hasAllReports = ({ nodes }) => nodes.every(({ sockets }) => sockets !== null);
@@ -38,6 +42,13 @@ async function change(cluster, node, env) {
     const { moments } = await cluster.admin(node, "/v1/cluster/history");
     return moments.filter(hasAllReports).length >= 2;
   });
+}
+
+/// Waits until the node has acted on a round of reports that began after this call.
+async function nextReports(cluster, node) {
+  const rounds = async () => (await cluster.admin(node, "/v1/cluster/history")).moments.length;
+  const before = await rounds();
+  await eventually(`${node.name} has new reports`, async () => (await rounds()) >= before + 2);
 }
 
 /// Makes the next connection of each client go to this node, as a balancer would.
@@ -129,27 +140,130 @@ test(
 );
 
 test(
-  "two faulty nodes leave capacity beside a full node, and beside a draining one",
-  withTokens({ "limits.connections": 8 }, async ({ cluster, sign }) => {
-    const [first, second, last] = cluster.nodes;
-    const faulty = [first, second];
-    for (const node of faulty) {
+  "a verdict withdraws one node, but not the last one with capacity, and one override is enough",
+  withTokens({ "limits.connections": 8 }, async ({ cluster, sign, step }) => {
+    const [first, second, old] = cluster.nodes;
+    const run = (...args) => moim([...args, ...adminOf(old)]);
+    const hasVerdict = async (node) =>
+      /^moim_problem\{kind="refusals"\} 1$/m.test((await http(node.admin, "/metrics")).text);
+    const refuseUsers = async (node) => {
       await change(cluster, node, { MOIM_JWT_ISSUER: "typo" });
-      const clients = USERS.map((user) => new Client(node.url, { auth: sign(user) }));
-      await withdraws(node);
-      for (const client of clients) client.close();
-    }
-    await moim(["drain", last.name, ...adminOf(first)]);
-    await Promise.all(faulty.map((node) => cluster.ready(node)));
-    await moim(["undrain", last.name, ...adminOf(first)]);
-    await Promise.all(faulty.map(withdraws));
-
-    for (let nth = 0; nth < 9; nth++) new Client(last.url, { auth: sign(`user${nth}`) });
-    const hasOneReturned = async () =>
-      (await Promise.all(faulty.map(readiness))).sort().join() === "cannot_admit,ready";
-    await eventually("one node returns", hasOneReturned);
+      return USERS.map((user) => new Client(node.url, { auth: sign(user) }));
+    };
+    await refuseUsers(first);
+    await withdraws(first);
     closeAll();
-    await Promise.all(faulty.map(withdraws));
+
+    await step("the second faulty node warns, fails the gate and sends users elsewhere", async () => {
+      const clients = await refuseUsers(second);
+      await eventually("it has a verdict", () => hasVerdict(second));
+      await nextReports(cluster, second);
+      assert.deepEqual([await readiness(first), await readiness(second)], ["cannot_admit", "ready"]);
+      assert.match(await run("status"), /known\s+users\s+were\s+refused[^]*moim\s+undrain\s+node2/);
+      assert.match(await checkAll(old, 1), /on node2, 3 of 3 known users/);
+      sendTo(old, clients);
+      await Promise.all(clients.map((client) => client.waitReady()));
+    });
+
+    await step("the first returns while the others are full, and the second takes its place", async () => {
+      const fill = (node, iss) => {
+        for (let nth = 0; nth < 9; nth++) new Client(node.url, { auth: sign(`user${nth % 2}`, { iss }) });
+      };
+      fill(old, ISSUER);
+      fill(second, "typo");
+      await cluster.ready(first);
+      await eventually("the second withdraws", async () =>
+        /^cannot_admit/m.test((await http(second.admin, "/readyz?verbose")).text),
+      );
+      closeAll();
+      await withdraws(second);
+    });
+
+    await step("undrain at a node that has not withdrawn overrides nothing else", async () => {
+      await run("undrain", old.name);
+      await nextReports(cluster, second);
+      assert.equal(await readiness(second), "cannot_admit");
+    });
+
+    await step("an override applies to both, and survives their restarts", async () => {
+      await run("undrain", second.name);
+      await eventually("the first has no verdict", async () => !(await hasVerdict(first)));
+      await nextReports(cluster, old);
+      await Promise.all([first, second].map((node) => node.kill9()));
+      first.start();
+      second.start();
+      await cluster.allReady();
+      const clients = USERS.map((user) => new Client(first.url, { auth: sign(user) }));
+      await eventually("the users are refused", () => clients.every(({ connects }) => connects.length >= 2));
+      await nextReports(cluster, first);
+      await checkAll(old, 0);
+    });
+  }),
+);
+
+test(
+  "a trial exposes a faulty green node, and its verdict outlasts the blue nodes",
+  withTokens({}, async ({ cluster, sign }) => {
+    const fleet = new Fleet(cluster);
+    const blue = fleet.running;
+    const [a, b] = blue;
+    const run = (...args) => moim([...args, ...adminOf(a)]);
+    const clients = await Promise.all(USERS.map((user) => Client.ready(a.url, { auth: sign(user) })));
+    const faulty = { ...TAKE_VOTES, "jwt-issuer": "typo" };
+    await areOldEnough(cluster, a);
+    const [first] = await fleet.launch(1, faulty);
+    await nextReports(cluster, first);
+
+    sendTo(first, clients);
+    await run("drain", a.name);
+    await withdraws(first);
+    sendTo(b, clients);
+    await eventually("the clients are back", () => clients.every((client) => client.last.node === b.name));
+    await run("undrain", a.name);
+    assert.match(await checkAll(a, 1), /on node4, 3 of 3 known users/);
+    assert.deepEqual(await fleet.members("voter"), namesOf(blue));
+    closeAll();
+
+    await fleet.launch(2, faulty);
+    await fleet.terminate(blue);
+    await cluster.ready(first);
+    await nextReports(cluster, first);
+    assert.match(await checkAll(first, 1), /on node4, 3 of 3 known users/);
+  }),
+);
+
+test(
+  "a node is judged only if it has changed, as by another secret for the backend",
+  withCluster({ start: false }, async ({ cluster, cleanup }) => {
+    const [node, old] = cluster.nodes;
+    const backend = await SignedBackend.start(cluster.folder);
+    cleanup(() => backend.close());
+    backend.check = () => refusal("forbidden");
+    const settings = {
+      "backend.url": backend.url,
+      "backend.check": "message",
+      "backend.secret-file": backend.secretFile,
+    };
+    cluster.settings = { ...cluster.settings, ...settings };
+    for (const each of cluster.nodes) each.start();
+    await cluster.allReady();
+    const write = async (user) => {
+      const client = await Client.ready(node.url, { user });
+      await client.ok("join", "lobby");
+      assert.equal((await client.request("message", { room: "lobby", text: "hello" })).ok, false);
+      client.close();
+    };
+
+    await change(cluster, node, {});
+    await Promise.all(USERS.map(write));
+    await nextReports(cluster, node);
+    await checkAll(old, 0);
+
+    const otherSecret = join(cluster.folder, "other.secret");
+    writeFileSync(otherSecret, newWebhookSecret());
+    await change(cluster, node, { MOIM_BACKEND_SECRET_FILE: otherSecret });
+    await Promise.all(USERS.map(write));
+    await withdraws(node);
   }),
 );
 
@@ -198,7 +312,7 @@ test(
 );
 
 test(
-  "a restarted node withdraws if it turns away the usual handshake, or refuses every message",
+  "a changed node withdraws if it turns away the usual handshake, or refuses every message",
   withCluster({ settings: { path: PATH } }, async ({ cluster, cleanup, step }) => {
     const [node, old] = cluster.nodes;
     const options = { path: PATH, extraHeaders: { origin: ORIGIN } };
