@@ -218,6 +218,9 @@ async function replaceMachines(site) {
   await site.publishName("moim.internal", ["a", "b", "c", "d", "e", "f"]);
   const ada = await site.client("balancer", ADA);
   for (const about of ["apt install", "node.take-votes", "/readyz", "systemctl reload haproxy"]) await page.next(about);
+  await page.next("moim drain");
+  await eventually("the client is off a", () => ada.socket.connected && ada.last.node !== "a");
+  for (const about of ["--check-all", "/readyz"]) await page.next(about);
   await ada.ok("message", { room, text: "beside them" });
   await page.next("systemctl disable");
   const status = await page.next("moim status");
