@@ -13,6 +13,7 @@
 //! | `health_and_admission` | responses to health probes, and to clients that cannot be admitted now |
 //! | `load_shedding` | makes handshakes wait for admission, and rejects those that are shed |
 //! | `balancer_probes` | measures how often balancers probe, and detects those that ignore a drain |
+//! | `redispatch` | has a balancer retry the clients of a faulty node elsewhere |
 
 pub mod balancer_probes;
 pub mod client_path;
@@ -24,6 +25,7 @@ pub(crate) mod inherited_connections;
 pub mod listener;
 pub(crate) mod load_shedding;
 pub mod origins;
+pub(crate) mod redispatch;
 mod tls_queue;
 
 #[doc(hidden)]

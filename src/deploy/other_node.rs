@@ -79,9 +79,4 @@ impl OtherNode {
     pub fn may_decide_otherwise(&self, own: &ServiceStatus) -> bool {
         self.service.as_ref().is_none_or(|service| !service.is_same_deploy(own))
     }
-
-    /// True if this peer started first and runs other rules or another binary, as an old node does during a deploy.
-    pub fn is_older_and_differs_from(&self, own: &ServiceStatus) -> bool {
-        self.is_older && self.may_decide_otherwise(own)
-    }
 }

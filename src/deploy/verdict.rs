@@ -118,7 +118,7 @@ impl Judge {
 
         let baselines = others.iter().filter_map(|other| other.baseline.as_ref());
         evidence.admitted_elsewhere = baselines.flat_map(|other| &other.admitted_credentials).copied().collect();
-        let old = others.iter().filter(|other| other.is_older_and_differs_from(own));
+        let old = others.iter().filter(|other| other.is_older && other.may_decide_otherwise(own));
         self.old_nodes.extend(old.map(|node| node.id));
         if let Some(usual) = self.usual_handshake(own, others) {
             handshakes.begin(usual);
@@ -130,7 +130,7 @@ impl Judge {
         others.iter().filter(|other| self.is_old(own, other) && !(other.is_older && other.is_faulty())).collect()
     }
 
-    fn is_old(&self, own: &ServiceStatus, other: &OtherNode) -> bool {
+    pub fn is_old(&self, own: &ServiceStatus, other: &OtherNode) -> bool {
         other.may_decide_otherwise(own) && self.old_nodes.contains(&other.id)
     }
 

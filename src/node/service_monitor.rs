@@ -184,7 +184,7 @@ impl Node {
         let cause = self.service.withdrawal.lock().decide(self.store.node(), &own, &others, reports);
         self.health.set_withdrawal(cause.map(|cause| describe_withdrawal(&self.config.name, &own, cause)));
 
-        let has_old_node = others.iter().any(|other| other.is_older_and_differs_from(&own));
+        let has_old_node = others.iter().any(|other| self.service.judge.lock().is_old(&own, other));
         self.sessions.refusal_delay.update(has_old_node, self.service.verdict.lock().is_some());
     }
 

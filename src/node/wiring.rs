@@ -85,7 +85,7 @@ impl Node {
             chat: chat.clone(),
             owners: owners.clone(),
             proxy: proxy.clone(),
-            balancers: BalancerProbes::default(),
+            balancers: BalancerProbes::new(sessions.refusal_delay.redispatches.clone()),
             health: health.clone(),
             settings: config.drain.clone(),
             tasks: TaskTracker::new(),

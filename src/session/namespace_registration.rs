@@ -131,7 +131,7 @@ async fn refuse_unserved_connect(sessions: &Sessions, socket: &SocketRef, auth: 
         Ok(_permit) => {
             let is_valid_name = Namespace::new(ns).is_some();
             let is_served_elsewhere = is_valid_name && sessions.hub.is_served_elsewhere(ns).await;
-            if is_served_elsewhere { ConnectRefusal::Cut } else { refusal_if_unserved }
+            if is_served_elsewhere { sessions.send_elsewhere(refusal_if_unserved) } else { refusal_if_unserved }
         }
         Err(throttled) => throttled,
     };

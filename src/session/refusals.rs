@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::{Sessions, connect_error::ConnectRefusal, pid_hashes};
 use crate::{
+    client::accept::redispatch::Redispatches,
     deploy::evidence::{ConnectCause, Fingerprint},
     limits::outcomes::{CauseClass, ClientCause, RECENT_WINDOW},
 };
@@ -40,16 +41,16 @@ pub struct RefusedClient {
 #[derive(Default)]
 pub struct RefusalDelay {
     old_node_may_admit: AtomicBool,
-    has_verdict: AtomicBool,
+    /// Enabled while this node has a verdict, and an old node may admit its clients.
+    pub(crate) redispatches: Redispatches,
     /// When each known client was first refused. The table needs no limit, because strangers cannot add to it.
     first_refusals: Mutex<BTreeMap<PidHash, Instant>>,
 }
 
 impl RefusalDelay {
-    /// An old node may admit a client if it started before this one, and has different rules or a different binary.
     pub fn update(&self, old_node_may_admit: bool, has_verdict: bool) {
         self.old_node_may_admit.store(old_node_may_admit, Relaxed);
-        self.has_verdict.store(has_verdict, Relaxed);
+        self.redispatches.set_enabled(has_verdict && old_node_may_admit);
     }
 
     pub fn old_node_may_admit(&self) -> bool {
@@ -63,7 +64,7 @@ impl RefusalDelay {
     }
 
     fn delay_max(&self) -> Duration {
-        match (self.old_node_may_admit(), self.has_verdict.load(Relaxed)) {
+        match (self.old_node_may_admit(), self.redispatches.is_enabled()) {
             (false, _) => Duration::ZERO,
             (true, false) => REFUSAL_DELAY_MAX,
             (true, true) => FAULTY_NODE_REFUSAL_DELAY_MAX,
@@ -109,7 +110,15 @@ impl Sessions {
         }
 
         let is_delayed = is_evidence && since_first_refusal.unwrap_or_default() < self.refusal_delay.delay_max();
-        if is_delayed { ConnectRefusal::Cut } else { refusal }
+        if is_delayed { self.send_elsewhere(refusal) } else { refusal }
+    }
+
+    /// Turns a permanent refusal into a `Cut`, because another node may admit the client.
+    pub(super) fn send_elsewhere(&self, refusal: ConnectRefusal) -> ConnectRefusal {
+        if !matches!(refusal, ConnectRefusal::Cut) {
+            self.refusal_delay.redispatches.add();
+        }
+        ConnectRefusal::Cut
     }
 
     /// Identifies the user by its session, or else by its token, or else by credentials that were admitted before.

@@ -15,6 +15,8 @@ use std::{
 
 use parking_lot::Mutex;
 
+use super::redispatch::Redispatches;
+
 /// How long a balancer takes to remove a node, in tenths of its probe interval: three failed probes and a margin.
 const UNREADY_DETECTION_TENTHS: u32 = 31;
 /// Longest probe interval that counts as a balancer's. Waiting for three longer intervals would delay every restart.
@@ -32,6 +34,7 @@ pub struct BalancerProbes {
     probes: Arc<Mutex<HashMap<IpAddr, ProbeHistory>>>,
     /// How many clients this drain has rejected behind a balancer that neither probes nor retries.
     rejections: Arc<AtomicUsize>,
+    pub(super) redispatches: Redispatches,
 }
 
 struct ProbeHistory {
@@ -41,6 +44,10 @@ struct ProbeHistory {
 }
 
 impl BalancerProbes {
+    pub(crate) fn new(redispatches: Redispatches) -> Self {
+        Self { redispatches, ..Self::default() }
+    }
+
     pub(super) fn record_probe(&self, from: IpAddr) {
         self.record_probe_at(from, Instant::now());
     }

@@ -10,7 +10,10 @@ use super::balancer_probes::BalancerProbes;
 use crate::client::{
     address::TrustedProxies,
     library_quirks::needs_http_rejection,
-    request::{ProxiedMarker, RejectedHandshakeMarker, is_engineio_path, is_websocket_handshake, opens_session},
+    request::{
+        ProxiedMarker, RejectedHandshakeMarker, is_engineio_path, is_handshake_at_other_path, is_websocket_handshake,
+        opens_session,
+    },
 };
 
 /// A health check. Its error is a one-word reason.
@@ -73,6 +76,15 @@ impl AdmissionGate {
             self.balancers.record_rejection();
         }
         session_rejection_response(request, reason)
+    }
+
+    /// Rejects a handshake that its balancer should retry on another node. One that `is_refused` here always qualifies.
+    pub(super) fn redispatch<B>(&self, request: &Request<B>, is_refused: bool) -> Option<Response<Body>> {
+        let redispatches = &self.balancers.redispatches;
+        let is_due = request.headers().contains_key(BALANCER_RETRY_HEADER)
+            && (opens_session(request.uri()) || is_handshake_at_other_path(request.uri()))
+            && if is_refused { redispatches.is_enabled() } else { redispatches.take() };
+        is_due.then(|| unavailable_response("cannot_admit"))
     }
 }
 

@@ -267,7 +267,11 @@ where
         }
         if matches!(origin_verdict, OriginVerdict::Refused) && request.uri().path().starts_with(SOCKET_IO_PATH) {
             self.report_refused_origin(request.headers());
-            return Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE));
+            let redispatch = self.gate.redispatch(request, true);
+            return redispatch.or_else(|| Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE)));
+        }
+        if let Some(response) = self.gate.redispatch(request, is_handshake_at_other_path(request.uri())) {
+            return Some(response);
         }
         if !is_for_application(request)
             && let Some(response) = preflight_response(request)

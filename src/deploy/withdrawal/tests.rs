@@ -37,7 +37,8 @@ impl Node {
     fn receive_reports(&mut self, id: usize) {
         let Some(others) = self.in_flight.take() else { return };
         let is_uniform = !others.iter().any(|other| other.may_decide_otherwise(&self.service));
-        self.has_seen_old_node |= others.iter().any(|other| other.is_older_and_differs_from(&self.service));
+        self.has_seen_old_node |=
+            others.iter().any(|other| other.is_older && other.may_decide_otherwise(&self.service));
         self.judge.observe(&self.service, &others, is_uniform, &mut self.evidence, &Default::default());
         self.withdrawal.observe(&others, is_uniform);
         self.others = others;

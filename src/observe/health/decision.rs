@@ -160,7 +160,8 @@ impl Sample {
         }
 
         let silence_max = READY_WITHOUT_LEADER_TIMEOUT.min(self.isolation);
-        if status.silent_for.is_none_or(|silent| silent >= silence_max) {
+        let is_isolated = status.silent_for.is_none_or(|silent| silent >= silence_max);
+        if is_isolated {
             add(Cause::Isolated, not_ready_isolated_text(status.silent_for, status.refused.as_deref()));
         } else if self.is_catching_up {
             add(Cause::Behind, "this node was cut off, and does not know yet what was committed meanwhile".to_owned());
@@ -185,7 +186,8 @@ impl Sample {
             add(Cause::Behind, format!("{lag} committed entries are not applied yet"));
         }
 
-        if let Some(why) = &self.no_vote {
+        // No vote can move without a quorum, so the explanation would mislead.
+        if let Some(why) = self.no_vote.as_ref().filter(|_| !is_isolated) {
             add(Cause::NoVote, why.clone());
         }
         if let Some(why) = &self.withdrawal {

@@ -25,14 +25,14 @@ const SHORT_DEFAULTS = [
   "timeout retry 100ms",
 ];
 
-/// The lines of a shipped file from `defaults` to the first server, without comments.
+/// The lines of a shipped file from `defaults` to the first server, without comments and the balancing algorithm.
 function sharedLines(name) {
   const text = readFileSync(new URL(`../../../scripts/deploy/${name}`, import.meta.url), "utf8");
   const [sections] = text.match(/^defaults$.*?(?=^ +server)/ms);
-  return sections.replace(/ *#.*/g, "").match(/.+/g);
+  return sections.replace(/ *(#|balance ).*/g, "").match(/.+/g);
 }
 
-test("dns-haproxy.cfg differs from haproxy.cfg only in how it finds the nodes", () => {
+test("dns-haproxy.cfg differs from haproxy.cfg only in how it finds and chooses the nodes", () => {
   assert.deepEqual(sharedLines("dns-haproxy.cfg"), sharedLines("haproxy.cfg"));
 });
 
@@ -153,8 +153,11 @@ test(
           await start([successor]);
           await usesExactly(haproxy, fleet.running);
           assert.equal(await haproxy.serverAt(successor.host), slot);
-          for (const client of clients) client.dropTransport();
-          await eventually("it serves a client", () => clients.some(({ last }) => last.node === successor.name));
+          await eventually("it serves a client", async () => {
+            const client = await Client.ready(haproxy.url, { user: "newcomer" });
+            client.close();
+            return client.last.node === successor.name;
+          });
         },
       ),
     );
