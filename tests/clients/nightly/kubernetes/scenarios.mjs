@@ -224,13 +224,9 @@ async function lockOutOnPurpose(kubelet) {
   startVisitors();
   wrongIssuer();
   await applyBadChange(kubelet, 1);
-  for (const name of ["moim-1", "moim-0"]) {
-    await shell(`kubectl delete pod ${name}`);
-    await until(`${name} is up`, async () => {
-      const row = new RegExp(`^${name} .* yes .* ${kubelet.pod(name).address}:`, "m");
-      return row.test(await moim("node list", "moim-2"));
-    });
-  }
+  const old = ["moim-1", "moim-0"].map((name) => kubelet.pod(name));
+  await moim("undrain moim-2");
+  await until("the rollout reaches the last pod", () => old.every((pod) => pod.isTerminating));
   await allAvailable();
 }
 
@@ -360,7 +356,7 @@ export const SCENARIOS = {
   "a mistyped path stops at one pod": { run: badDeploy(wrongPath, { hasVisitors: true }) },
   "a missing worker stops at one pod": { run: badDeploy(missingWorker, { hasVisitors: true }) },
   "a limit that refuses messages stops at one pod": { run: badDeploy(lowLimit, { hasVisitors: true }) },
-  "deleting the old pods finishes an intended lockout": { run: lockOutOnPurpose },
+  "one override finishes an intended lockout": { run: lockOutOnPurpose },
   "a pod that cannot start stops the rollout": { run: badDeploy(unknownFlag, { hasVisitors: true }) },
   "the upgrade from the released manifest waits while a pod is down": {
     run: upgradeWhilePodIsDown,
