@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::other_node::{DeployId, OtherNode};
 use crate::observe::service::{Certainty, ServiceProblem, ServiceStatus, problem_kind};
 
-/// How well a node knows the state of the other live members.
+/// The freshness of the other live members' reports.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Reports {
     /// All of them have just reported. Only then can a verdict begin a withdrawal.

@@ -66,7 +66,7 @@ pub struct ServiceProblem {
     pub(crate) certainty: Certainty,
 }
 
-/// How certain it is that a problem lies with the node, and keeps every client out.
+/// The certainty that a problem lies with the node, and keeps every client out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Certainty {
     #[default]

@@ -32,7 +32,7 @@ use crate::{
 /// Its sessions then expire at most 5 s late, even with an election in between.
 const KILLED_NODE_TIMEOUT_DIVISOR: u32 = 3;
 
-/// What this node knows about another at one moment.
+/// A sample of all sources for one other node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeLiveness {
     /// Time since the last ack. `None` if this node does not lead, or has had none in its term.
@@ -42,7 +42,7 @@ pub(crate) struct NodeLiveness {
     connections: Liveness,
 }
 
-/// What a single source says.
+/// Predicates that read a single source.
 impl NodeLiveness {
     pub fn acks_heartbeats(&self) -> bool {
         self.since_ack.is_some_and(|age| age < NODE_UP_TIMEOUT)
@@ -58,7 +58,7 @@ impl NodeLiveness {
         self.since_ack.is_some_and(|age| age < FOLLOWER_LOG_HOLD_TIMEOUT)
     }
 
-    /// Until its first probe has finished, a node neither passes nor fails.
+    /// True if the node responds to probes. It neither passes nor fails until its first probe has finished.
     pub fn passes_probes(&self) -> bool {
         self.probe.as_ref().is_some_and(ProbedNode::responds)
     }
@@ -80,21 +80,22 @@ impl NodeLiveness {
     }
 }
 
-/// What the sources say together.
+/// Predicates that combine sources.
 impl NodeLiveness {
-    /// For the leader's membership changes: the node may get a vote, and counts towards a majority.
+    /// True if the leader may give the node a vote, and count it towards a majority in a membership change.
     pub fn is_proven_up(&self) -> bool {
         self.acks_heartbeats() && !self.is_stalled()
     }
 
-    /// For a node's decisions about its own exit and readiness. A node that has just returned sends frames before the
-    /// next probe reaches it.
+    /// True unless a source says that the node is down. Each node decides its own exit and readiness by this. Frames
+    /// outweigh a failed probe, because a node that has just returned sends them before the next probe reaches it.
     pub fn is_presumed_up(&self) -> bool {
         let is_heard = self.connections.heard.is_some_and(|heard| heard < PROBE_INTERVAL * 2);
         !self.is_disconnected() && (is_heard || !self.fails_probes()) && !self.is_stalled()
     }
 
-    /// For forgetting a learner. One that receives a long snapshot sends no acks, but passes probes.
+    /// True if the node fails both heartbeats and probes, so that it may be forgotten. A learner that receives a long
+    /// snapshot sends no acks, but passes probes.
     pub fn is_unreachable(&self) -> bool {
         !self.acks_heartbeats() && self.fails_probes()
     }
@@ -104,7 +105,7 @@ impl NodeLiveness {
         self.is_disconnected() && self.since_ack.is_none_or(|age| self.connections.gone <= Some(age))
     }
 
-    /// For a leadership transfer, which would stall all writes if the node was killed since its last ack.
+    /// True if the node may receive the leadership. A transfer to a killed node would stall all writes.
     pub fn can_take_over(&self) -> bool {
         self.acks_heartbeats() && !self.seems_killed()
     }

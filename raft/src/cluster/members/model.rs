@@ -61,7 +61,7 @@ struct Node {
     restarts: usize,
 }
 
-/// How a node decides to exit, and to take votes. The deliberately wrong rules show that the model can fail.
+/// The rules by which a node exits and takes votes. The deliberately wrong ones show that the model can fail.
 #[derive(Clone, Copy, PartialEq)]
 enum Rules {
     Real,

@@ -74,6 +74,10 @@ impl OwnVote {
         if view.is_former_voter(self.highest_role()) && !self.is_leaving.load(Ordering::Relaxed) {
             self.has_lost_vote.store(true, Ordering::Relaxed);
         }
+        self.may_have_been_spare()
+    }
+
+    fn may_have_been_spare(&self) -> bool {
         self.has_setting || self.has_lost_vote.load(Ordering::Relaxed)
     }
 
@@ -172,8 +176,7 @@ impl OwnVote {
         // A spare declares `Leaving` even if it already has. The leader may have given it a vote just before applying
         // the earlier `Leaving`, and this node may not have received that swap yet. A new declaration follows any such
         // swap in the log, so once it is applied, this node knows whether it votes.
-        let may_have_been_spare = self.has_setting || self.has_lost_vote.load(Ordering::Relaxed);
-        if may_have_been_spare || self.declared() != Some(Availability::Leaving) {
+        if self.may_have_been_spare() || self.declared() != Some(Availability::Leaving) {
             tokio::select! {
                 () = self.declare_leaving() => {}
                 () = self.wait_for_loss_of_contact(READY_WITHOUT_LEADER_TIMEOUT) => {}
