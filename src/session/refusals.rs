@@ -23,9 +23,6 @@ use crate::{
 
 /// How long a refusal may be delayed. A client that reaches no other node in this time must learn that it is refused.
 const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(15);
-/// Replaces [`REFUSAL_DELAY_MAX`] at a node with a verdict. A balancer may keep choosing that node until an operator
-/// acts, because only one node can withdraw.
-const FAULTY_NODE_REFUSAL_DELAY_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Default)]
 pub struct RefusedClient {
@@ -59,16 +56,14 @@ impl RefusalDelay {
 
     /// Forgets refusals that are too old to be counted or delayed. Call it periodically.
     pub fn forget_old_refusals(&self) {
-        let retention = RECENT_WINDOW.max(self.delay_max() * 2);
+        let retention = RECENT_WINDOW.max(REFUSAL_DELAY_MAX * 2);
         self.first_refusals.lock().retain(|_, at| at.elapsed() < retention);
     }
 
-    fn delay_max(&self) -> Duration {
-        match (self.old_node_may_admit(), self.redispatches.is_enabled()) {
-            (false, _) => Duration::ZERO,
-            (true, false) => REFUSAL_DELAY_MAX,
-            (true, true) => FAULTY_NODE_REFUSAL_DELAY_MAX,
-        }
+    /// A node with a verdict delays refusals without a limit. Only one node can withdraw, so a balancer may keep
+    /// choosing the others until an operator acts.
+    fn delays(&self, since_first_refusal: Duration) -> bool {
+        self.redispatches.is_enabled() || (self.old_node_may_admit() && since_first_refusal < REFUSAL_DELAY_MAX)
     }
 
     /// Records a refusal, and returns the time since the client's first one. `None` if this is the first.
@@ -109,7 +104,7 @@ impl Sessions {
             evidence.record_refused_token_kind(kind);
         }
 
-        let is_delayed = is_evidence && since_first_refusal.unwrap_or_default() < self.refusal_delay.delay_max();
+        let is_delayed = is_evidence && self.refusal_delay.delays(since_first_refusal.unwrap_or_default());
         if is_delayed { self.send_elsewhere(refusal) } else { refusal }
     }
 
@@ -135,5 +130,22 @@ impl Sessions {
             client.credentials.filter(|fingerprint| self.evidence.lock().knows_credentials(*fingerprint))?;
         let placeholder_user = User::new(format!("client {number:016x}"))?;
         Some(IdentifiedClient { user: placeholder_user, session_pid: None })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_with_a_verdict_delays_a_refusal_for_as_long_as_an_old_node_remains() {
+        let delayed_after = |old_node_may_admit, has_verdict| {
+            let delay = RefusalDelay::default();
+            delay.update(old_node_may_admit, has_verdict);
+            [0, 14, 15, 3600].into_iter().filter(|&seconds| delay.delays(Duration::from_secs(seconds))).max()
+        };
+        assert_eq!(delayed_after(true, true), Some(3600));
+        assert_eq!(delayed_after(true, false), Some(14));
+        assert_eq!(delayed_after(false, true), None);
     }
 }
