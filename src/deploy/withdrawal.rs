@@ -4,7 +4,7 @@
 //! Any other problem counts as a verdict. A verdict can be wrong, so these invariants bound its harm:
 //! - It withdraws at most one node, which is enough to halt a rollout, and never the last one with capacity. If two
 //!   nodes withdraw at the same moment, the one with the higher id returns after its next round of reports.
-//! - Once an operator has overridden such a withdrawal, no node of the same deploy withdraws by a verdict.
+//! - Once an operator has overridden a verdict, no node of the same deploy withdraws by a verdict.
 
 #[cfg(test)]
 mod tests;
@@ -56,9 +56,9 @@ impl Withdrawal {
         self.known_overrides.extend(others.iter().flat_map(|other| other.withdrawal.overridden_deploys.clone()));
     }
 
-    /// Extends an operator's override to all nodes of this deploy, if a verdict has withdrawn this node.
+    /// Extends an operator's override to all nodes of this deploy, if this node has a verdict, withdrawn or not.
     pub fn share_override(&mut self, own: &ServiceStatus) {
-        if self.is_by_verdict {
+        if self.is_by_verdict || own.fails_deploy_check() {
             self.own_override = Some(DeployId::of(own));
         }
     }

@@ -109,6 +109,10 @@ impl ServiceStatus {
         !self.withdrawn && self.problems.iter().all(|problem| !problem.admits_nobody)
     }
 
+    pub(crate) fn fails_deploy_check(&self) -> bool {
+        self.problems.iter().any(|problem| problem.kind == problem_kind::REFUSALS)
+    }
+
     /// True if both nodes make the same decision about every client and event.
     pub fn is_same_deploy(&self, other: &Self) -> bool {
         self.rules == other.rules && self.program == other.program

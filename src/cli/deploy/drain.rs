@@ -36,8 +36,8 @@ pub struct DrainCommand {
 
 #[derive(Args)]
 #[command(after_help = "\
-On a node that is not draining, the command overrides a withdrawal. If the node failed its deploy check, no other node
-with the same settings and binary withdraws for that either.
+On a node that is not draining, the command overrides a withdrawal. If the node failed its deploy check, it overrides that
+for every node with the same settings and binary.
 
 Example:
   moim undrain node2 --admin 127.0.0.1:3101")]
@@ -118,9 +118,13 @@ impl UndrainCommand {
         let now = find_node(&status, &before.id)?;
         // Unless the node is draining, the request overrides a withdrawal, by which a node takes itself out of service.
         let is_withdrawn = |node: &NodeStatus| node.service.as_ref().is_some_and(|service| service.withdrawn);
+        let fails_check = |node: &NodeStatus| node.service.as_ref().is_some_and(|service| service.fails_deploy_check());
         let was_draining = before.draining == Some(true);
         let outcome = match node_readiness(now) {
             Ok(()) if is_withdrawn(before) => format!("{name} is in service again: its withdrawal is overridden."),
+            Ok(()) if fails_check(before) && !was_draining => {
+                format!("{name} stays in service: its failed deploy check is overridden.")
+            }
             Ok(()) => format!("{name} is in service again."),
             Err(_) if is_withdrawn(now) && !was_draining => {
                 return Err(CliError::failed(format!(

@@ -114,7 +114,7 @@ fn verdicts_withdraw_at_most_one_changed_node_until_they_are_overridden() {
                 6 | 7 => send_reports(&mut nodes, id),
                 8 if random(4) == 0 => {
                     node.withdrawal.share_override(&node.service);
-                    if node.withdrawal.is_by_verdict {
+                    if node.has("refusals") {
                         (overridden_rules, overrides) = (Some(node.service.rules.clone()), overrides + 1);
                         simultaneous_round(&mut nodes);
                     }

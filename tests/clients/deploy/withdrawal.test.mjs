@@ -180,15 +180,16 @@ test(
       await withdraws(second);
     });
 
-    await step("undrain at a node that has not withdrawn overrides nothing else", async () => {
+    await step("undrain at a node without a verdict overrides nothing else", async () => {
       await run("undrain", old.name);
       await nextReports(cluster, second);
       assert.equal(await readiness(second), "cannot_admit");
     });
 
-    await step("an override applies to both, and survives their restarts", async () => {
-      await run("undrain", second.name);
-      await eventually("the first has no verdict", async () => !(await hasVerdict(first)));
+    await step("an override at the node that has stayed ready applies to both, and survives restarts", async () => {
+      assert.match(await run("undrain", first.name), /^node1 stays in service: its failed deploy check is overridden/);
+      await eventually("the second has no verdict", async () => !(await hasVerdict(second)));
+      await cluster.ready(second);
       await nextReports(cluster, old);
       await Promise.all([first, second].map((node) => node.kill9()));
       first.start();
