@@ -293,8 +293,12 @@ async function losePods(kubelet) {
   await shell("kubectl delete pod moim-1 moim-2").then(allReady);
   await everyoneIsServed(chat);
 
-  for (const { container } of kubelet.pods) container.kill("SIGKILL");
-  await shell("kubectl delete pods --all").then(allReady);
+  // kubectl's own wait can hang if a pod is recreated under the same name at once, as a killed one is.
+  const killed = kubelet.pods;
+  for (const { container } of killed) container.kill("SIGKILL");
+  await shell("kubectl delete pods --all --wait=false");
+  await until("the killed pods are gone", () => !killed.some((pod) => kubelet.pods.includes(pod)));
+  await allReady();
   await clusterIsHealthy();
   return finishChat(chat);
 }
