@@ -107,7 +107,7 @@ impl Judge {
         evidence: &mut Evidence,
         handshakes: &HandshakeWatch,
     ) {
-        let has_verdict = own.problems.iter().any(|problem| problem.kind == problem_kind::REFUSALS);
+        let has_verdict = own.fails_deploy_check();
         let has_old_node_returned = others.iter().any(|other| self.old_nodes.contains(&other.id));
         if is_uniform && (has_old_node_returned || !has_verdict) {
             self.old_nodes.clear();
