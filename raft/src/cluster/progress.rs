@@ -14,7 +14,7 @@ mod entry_ages;
 mod large_packet_check;
 mod sampler;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{
@@ -34,6 +34,7 @@ use super::{
 };
 pub use crate::net::{Stall, StallCause};
 use crate::{
+    command::Position,
     machine::Replica,
     net::{DurablePoint, ProgressReport},
     propose::Proposals,
@@ -128,6 +129,8 @@ impl ProgressMonitor {
         let latest = self.latest.lock().report.clone();
         ProgressReport {
             has_started: self.has_started(),
+            // Not from the last sample: a starting node relies on its first probe, which may follow a skip at once.
+            skipped: self.skipped_ranges(),
             committed: log.committed().as_ref().map(Into::into),
             // Unlike the log's newest vote, the one in the metrics is already synced.
             durable: DurablePoint { term: self.consensus.metrics().vote.leader_id().term, index },
@@ -158,10 +161,8 @@ impl ProgressMonitor {
             history = next_history;
             log_stall_change(&mut logged_stall, &progress, history.has_recovered());
 
-            // Apply may hold the state's lock while it reads a hung disk. The previous ranges are then reused.
-            let skipped = self.replica.try_read(|state| state.last_skipped_ranges(REPORTED_SKIPS_MAX));
             let report = ProgressReport {
-                skipped: skipped.unwrap_or_else(|| self.latest.lock().report.skipped.clone()),
+                skipped: self.skipped_ranges(),
                 term: sampler.term(),
                 ages: sample.ages,
                 stall: progress.stall.clone(),
@@ -179,6 +180,12 @@ impl ProgressMonitor {
     /// True once this process has started in its cluster. Unlike `started`, it stays true between incarnations.
     fn has_started(&self) -> bool {
         *self.started.borrow() || self.latest.lock().report.has_started
+    }
+
+    /// Apply may hold the state's lock while it reads a hung disk. The ranges of the last sample are then reused.
+    fn skipped_ranges(&self) -> Vec<Range<Position>> {
+        let current = self.replica.try_read(|state| state.last_skipped_ranges(REPORTED_SKIPS_MAX));
+        current.unwrap_or_else(|| self.latest.lock().report.skipped.clone())
     }
 
     /// On a leader, records the followers' acks, which are newer than their last reports.

@@ -9,6 +9,7 @@
 //! | another node has committed an entry that a candidate lacks | this node does not support the candidate |
 //! | a leader's log contradicts an entry that this node has committed | this node stops, and keeps its data |
 //! | a majority has skipped this node's position (see below) | this node stops, and keeps its data |
+//! | fewer have skipped it, but no majority shares its history | a starting node waits for more voters, then stops |
 //!
 //! A starting node takes no part in Raft until it has [probed](super::probes) the voters. If all of them went back,
 //! nobody has evidence. Every [cold start](Start::Cold) therefore *skips* a range of positions, which covers all that a
@@ -51,6 +52,16 @@ pub(crate) enum Start {
     Cold,
 }
 
+/// What the voters' skipped ranges say about this node's history. The text is the error for the operator.
+enum HistoryStatus {
+    /// No voter has skipped this node's position, or a majority has not. In that case the others must stop.
+    Shared,
+    /// A voter has skipped the position, and too few have responded for a majority on either side.
+    Disputed(String),
+    /// A majority has skipped the position.
+    Lost(String),
+}
+
 pub(crate) struct RollbackCheck {
     local: Arc<LocalNode>,
     consensus: RaftHandle,
@@ -85,15 +96,19 @@ impl RollbackCheck {
                 self.store_verdict(why).await;
                 return self.stop_node(why);
             }
-            if let Some(why) = self.skipped_position_error(&probed) {
-                return self.stop_node(&why);
-            }
             let is_stopping = self.local.superseded().borrow().is_some();
-            let has_passed = self.passed.borrow().is_some();
-            if !has_passed && !is_stopping {
-                let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
-                let other_voters: Vec<_> = others.map(|(id, _)| probed.get(&id)).collect();
-                self.passed.send_replace(decide_start(&other_voters, began.elapsed()));
+            let is_starting = self.passed.borrow().is_none() && !is_stopping;
+            match self.compare_history(&probed) {
+                HistoryStatus::Lost(why) => return self.stop_node(&why),
+                HistoryStatus::Disputed(why) if is_starting && began.elapsed() >= COLD_START_PROBE_TIMEOUT => {
+                    return self.stop_node(&why);
+                }
+                HistoryStatus::Shared if is_starting => {
+                    let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
+                    let other_voters: Vec<_> = others.map(|(id, _)| probed.get(&id)).collect();
+                    self.passed.send_replace(decide_start(&other_voters, began.elapsed()));
+                }
+                HistoryStatus::Shared | HistoryStatus::Disputed(_) => {}
             }
             _ = timeout(START_PROBE_TIMEOUT, changes.changed()).await;
         }
@@ -158,20 +173,25 @@ impl RollbackCheck {
         ));
     }
 
-    fn skipped_position_error(&self, probed: &ProbedNodes) -> Option<String> {
+    /// Raft cannot tell two histories apart if their terms are the same, and would apply one on top of the other.
+    fn compare_history(&self, probed: &ProbedNodes) -> HistoryStatus {
         let (position, index) = self.replica.read_at(|state, index| (state.position(), index));
         let has_skipped = |report: &ProgressReport| report.skipped.iter().any(|range| range.contains(&position));
         let voters = self.consensus.voters();
         let report_of = |id: &NodeId| probed.get(id).and_then(ProbedNode::report);
-        let skipped_by: Vec<NodeId> =
-            voters.iter().map(|(id, _)| *id).filter(|id| report_of(id).is_some_and(has_skipped)).collect();
-        // If only a minority has skipped the position, those nodes are the ones that must stop.
+        let responds = |id: &NodeId| *id == self.local.node() || probed.get(id).is_some_and(ProbedNode::responds);
+        let (skipped_by, shared_by): (Vec<NodeId>, Vec<NodeId>) =
+            voters.iter().map(|(id, _)| *id).filter(responds).partition(|id| report_of(id).is_some_and(has_skipped));
         let needed = majority(voters.len());
-        if skipped_by.len() < needed {
-            return None;
+        match skipped_by.last() {
+            Some(witness) if skipped_by.len() >= needed => {
+                HistoryStatus::Lost(self.describe_other_history(*witness, index))
+            }
+            Some(witness) if shared_by.len() < needed => {
+                HistoryStatus::Disputed(self.describe_other_history(*witness, index))
+            }
+            _ => HistoryStatus::Shared,
         }
-        let witness = skipped_by[needed - 1];
-        Some(self.describe_other_history(witness, index))
     }
 
     fn describe_other_history(&self, other: NodeId, index: u64) -> String {

@@ -149,21 +149,27 @@ test(
   }),
 );
 
-test(
-  "a node that was away also ends if both histories have the same terms",
-  withCluster({}, async ({ cluster }) => {
-    const [survivor, ...restored] = cluster.nodes;
-    await snapshot(cluster, cluster.nodes);
-    await write(await member(survivor), 5);
-    await kill(cluster.nodes);
-    restore(restored);
-    await start(cluster, restored);
-    await write(await member(restored[0]), 40);
-    survivor.start();
-    assert.equal(await exitCode(survivor), 3);
-    assert.match(survivor.log(), /lacks entry/);
-  }),
-);
+for (const [when, disturb] of [
+  ["", () => {}],
+  [", while a follower is frozen", (follower) => follower.freeze()],
+]) {
+  test(
+    `a node that was away also ends if both histories have the same terms${when}`,
+    withCluster({}, async ({ cluster }) => {
+      const [survivor, ...restored] = cluster.nodes;
+      await snapshot(cluster, cluster.nodes);
+      await write(await member(survivor), 5);
+      await kill(cluster.nodes);
+      restore(restored);
+      await start(cluster, restored);
+      await write(await member(restored[0]), 40);
+      await disturb(cluster.others(survivor, await cluster.leader())[0]);
+      survivor.start();
+      assert.equal(await exitCode(survivor), 3);
+      assert.match(survivor.log(), /lacks entry/);
+    }),
+  );
+}
 
 test(
   "a snapshot from before the cluster grew stops its own node, and no other",
