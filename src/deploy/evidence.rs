@@ -2,7 +2,7 @@
 //! attempts. It *acquits* a refusal that turns out not to be this node's fault.
 //!
 //! Refusals are recorded only for *known users*: those with a session, a validly signed token, or credentials that some
-//! node has admitted.
+//! node has admitted without recovery.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
