@@ -62,8 +62,8 @@ pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often a node probes each of the others for its progress.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a starting node waits for silent voters. The second timeout applies if no other voter is running, or if
-/// those that respond disagree about its history.
+/// Timeouts of a starting node's wait for silent voters. The second applies if no other voter is running, or if those
+/// that respond disagree about its history.
 pub(crate) const START_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 pub(crate) const COLD_START_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -52,7 +52,7 @@ pub(crate) enum Start {
     Cold,
 }
 
-/// What the voters' skipped ranges say about this node's history. The text is the error for the operator.
+/// The status of this node's history, judged by the voters' skipped ranges. The text is the error for the operator.
 enum HistoryStatus {
     /// No voter has skipped this node's position, or a majority has not. In that case the others must stop.
     Shared,
