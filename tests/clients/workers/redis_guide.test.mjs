@@ -16,6 +16,7 @@ import { range, withWorkers } from "./support/harness.mjs";
 import { openProject } from "./support/project.mjs";
 
 const GUIDE = ["extend/redis.md"];
+const KEY = "my-app";
 const CHAT = `
 io.on("connection", (socket) => {
   socket.join("lobby");
@@ -32,7 +33,7 @@ const OLD_SERVER = `${SERVER}
 import { createAdapter } from "@socket.io/redis-adapter";
 import { createClient } from "redis";
 const [pub, sub] = await Promise.all([0, 1].map(() => createClient({ url: process.env.REDIS_URL }).connect()));
-io.adapter(createAdapter(pub, sub));
+io.adapter(createAdapter(pub, sub, { key: "${KEY}" }));
 process.on("SIGTERM", () => {
   io.engine.close();
   pub.quit().then(() => process.exit());
@@ -146,7 +147,8 @@ test(
     );
     const isOn = (kind) => (client) => client.socket.connected && client.values("served by").at(-1)?.startsWith(kind);
     const allOn = (kind) => eventually(`all clients are on ${kind}`, () => clients.every(isOn(kind)));
-    const workers = await startTwo("worker", `${SERVER}\n${codeTitled(GUIDE, "in place of the Redis adapter")}${CHAT}`);
+    const bridge = codeTitled(GUIDE, "in place of the Redis adapter");
+    const workers = await startTwo("worker", `${SERVER}\n${bridge.replace('"socket.io"', `"${KEY}"`)}${CHAT}`);
 
     await step("after the switch, WebSockets stay on the old servers, and new clients reach the workers", async () => {
       await whileChatting(clients, () =>
@@ -160,7 +162,7 @@ test(
     await step("both sides hear every line, and an existing emitter", async () => {
       await whileChatting(clients, async () => {});
       const connections = await Promise.all(range(2).map(() => createClient({ url: REDIS_URL }).connect()));
-      const emitter = new Server({ adapter: createAdapter(...connections) });
+      const emitter = new Server({ adapter: createAdapter(...connections, { key: KEY }) });
       emitter.to("lobby").except([clients[0].id, clients[4].id]).emit("notice", "not for all");
       emitter.emit("notice", Buffer.from("for all"));
       await Promise.all(connections.map((connection) => connection.quit()));
@@ -168,6 +170,14 @@ test(
         const expected = [...(index % 4 ? ["not for all"] : []), Buffer.from("for all")];
         assert.deepEqual(await client.received("notice", expected.length), expected);
       }
+    });
+
+    await step("a bridge with another key warns of the old servers", async () => {
+      const emitOnly = bridge.replace("moim(io)", "moim(io, { emitOnly: true })");
+      const stray = await run("stray", `${SERVER}\n${emitOnly}`, { REDIS_URL });
+      await stray.prints(/found servers with the key "my-app", but the bridge uses "socket.io"/);
+      for (const worker of workers) assert.doesNotMatch(worker.log(), /Redis bridge/);
+      stray.child.kill("SIGKILL");
     });
 
     await step("the stop of the old servers moves the rest", async () => {
