@@ -47,8 +47,7 @@ enum RoomAction {
 struct RoomList {
     rooms: Vec<ListedRoom>,
     next: Option<String>,
-    #[serde(default)]
-    unreachable: Vec<String>,
+    unreachable: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -109,13 +108,16 @@ impl RoomCommand {
 }
 
 fn print_rooms(RoomList { rooms, next, unreachable }: RoomList) {
+    // Only a namespace of workers has this field. The members of its rooms are sockets.
+    let is_of_workers = unreachable.is_some();
     let row = |ListedRoom { room, members, sids, entries, direct }| {
+        let members = if is_of_workers && members == 0 { sids } else { members };
         [room_label(room, direct), members.to_string(), sids.to_string(), entries.to_string()]
     };
     let rows: Vec<_> = rooms.into_iter().map(row).collect();
     print_stdout(&format_table(["ROOM", "MEMBERS", "SESSIONS", "ENTRIES"], &rows));
     print_next_page_hint(next);
-    warn_of_unreachable(&unreachable);
+    warn_of_unreachable(&unreachable.unwrap_or_default());
 }
 
 pub(super) fn room_label(room: String, direct: Option<Vec<String>>) -> String {

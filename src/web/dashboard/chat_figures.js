@@ -1,6 +1,7 @@
 "use strict";
 
-// Figures of the whole chat: its traffic, its size, its retention and the webhook's backlog.
+// Figures of the whole chat: its traffic, its size, its retention and the webhook's backlog. A cluster that serves only
+// workers shows their rooms and sockets instead.
 
 /** Age of the webhook's oldest event from which the backlog is highlighted. */
 const BACKLOG_LATE_MS = 60_000;
@@ -68,8 +69,37 @@ function chatFigures(cluster) {
   };
 }
 
+/** The last response to `/v1/namespaces`, and when it was requested. */
+const census = { response: null, requestedAt: -Infinity };
+
+/** The counts are requested less often than the status, because each node scans its sockets for them. */
+function workerFigures() {
+  if (Date.now() - census.requestedAt >= REFRESH_INTERVAL) {
+    census.requestedAt = Date.now();
+    source.read(`/v1/namespaces?limit=${API_LIMIT_MAX}`).then(
+      (response) => (census.response = response),
+      () => (census.response = null),
+    );
+  }
+  const { namespaces, next, unreachable } = census.response ?? {};
+  const suffix = next
+    ? ` in the first ${namespaces.length} namespaces`
+    : unreachable?.length
+      ? " on responding nodes"
+      : "";
+  const figure = (field, noun) => {
+    const total = namespaces?.reduce((sum, row) => sum + row[field], 0);
+    return [total === undefined ? unknown : formatNumber(total), `${noun}${total === 1 ? "" : "s"}${suffix}`];
+  };
+  return { rooms: figure("rooms", "room"), sockets: figure("sockets", "socket") };
+}
+
 function drawChatFigures(cluster) {
-  for (const [name, [value, label, className = ""]] of Object.entries(chatFigures(cluster))) {
+  const hasOnlyWorkers = cluster.chat?.rooms === 0 && cluster.nodes.some(({ workers }) => workers);
+  const figures = hasOnlyWorkers ? workerFigures() : chatFigures(cluster);
+  const ids = Object.keys(figures).map((name) => `chat-${name}`);
+  if ([...$("chat-figures").children].some(({ id }) => !ids.includes(id))) $("chat-figures").replaceChildren();
+  for (const [name, [value, label, className = ""]] of Object.entries(figures)) {
     const id = `chat-${name}`;
     if (!$(id)) $("chat-figures").append(Object.assign(element("div", "", element("dt"), element("dd")), { id }));
     // A number stays on one line with its unit.

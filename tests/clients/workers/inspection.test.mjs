@@ -108,7 +108,7 @@ for (const recovery of [undefined, { skipMiddlewares: false }]) {
       await step("the commands list them, and the status counts their events", async () => {
         const run = (...args) => moim([...args, ...adminOf(first)]);
         const row = new RegExp(`${eve.id} +${eve.worker} +${third.name} +connected`);
-        assert.match(await run("room", "list"), /^lobby +0 +3 /m);
+        assert.match(await run("room", "list"), /^lobby +3 +3 /m);
         assert.match(await run("room", "show", "lobby"), /^lobby has 3 sockets/m);
         assert.match(await run("room", "show", "lobby"), row);
         assert.match(await run("socket", "list"), row);
@@ -238,6 +238,8 @@ test(
       const browser = await startBrowser();
       cleanup(() => browser.close());
       const { page, errors, shows } = await openDashboard(browser, `127.0.0.1:${node.admin}`);
+      await shows("#chat-rooms", /^rooms2$/);
+      await shows("#chat-sockets", /^sockets2$/);
       await page.selectOption("#namespace", "/app");
       await page.locator("header").getByRole("link", { name: "Sessions" }).click();
       await shows("#found", new RegExp(`${client.id}${client.worker}${node.name}connected`));
