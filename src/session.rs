@@ -33,7 +33,7 @@
 //! | a session in the log | always | only with `connectionStateRecovery` | `session.rs` |
 //! | hash of the `pid` (the session's secret) | plain | with a prefix | |
 //! | resuming a session that is not lost | immediately | after one more commit | `wait_for_pending_close` |
-//! | packets before the CONNECT reply | up to `limits.queue-bytes` | up to 32 MiB | `SEAT_POLICY` |
+//! | queued packets | up to `limits.queue-bytes` | 32 MiB more, while the client reads | `SEAT_POLICY` |
 //! | the replay is written | as fast as the client reads | at once | `attach_socket` |
 //! | `moim:offset` for an excluded socket | after each broadcast | after 256, and at a leave | `SEAT_POLICY` |
 //! | `socket.data` is too large | the session never recovers | it recovers once the data fits | `restore_data` |

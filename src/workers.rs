@@ -18,14 +18,17 @@
 //! | `connection`, `socket_handlers` | I/O of workers and of clients |
 //! | `router`, `router_node` | all decisions, behind one lock; what they need from the node |
 //! | `link`, `socket_table`, `stop_log` | a worker's link; sockets and their rooms; how recent stops went |
+//! | `input_queue`, `fence_probes` | a worker's messages that wait; the probes that they wait for |
 //! | `unhandled_events` | how far a worker is behind |
 //! | `frame`, `message`, `status`, `operator_request` | the protocol; what operators see and request |
 //! | `namespaces`, `program` | which namespaces belong to workers; which application they run |
 
 mod connect;
 mod connection;
+mod fence_probes;
 mod first_request;
 mod frame;
+mod input_queue;
 mod link;
 mod message;
 mod namespaces;
@@ -45,6 +48,7 @@ mod upgrade;
 
 use std::{
     mem,
+    pin::pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -54,7 +58,7 @@ use moim_raft::{
     tick::Ticker,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::sleep};
 
 pub(crate) use self::{message::WORKER_PROTOCOL, unhandled_events::WorkerEventAge};
 use self::{
@@ -123,6 +127,12 @@ impl Workers {
         self.router().event_ages()
     }
 
+    /// Waits until this node has the changes, such as joins, that the workers have made so far.
+    pub async fn sync_with_workers(&self) {
+        let synced = self.router().sync_with_workers();
+        _ = synced.await;
+    }
+
     pub fn respond_to_operator(&self, request: &OperatorRequest, node_name: &str) -> JsonText {
         self.router().respond_to_operator(request, node_name)
     }
@@ -135,13 +145,29 @@ impl Workers {
     pub async fn run(&self) {
         let mut tick = Ticker::new(TICK_INTERVAL);
         let mut heartbeat = Ticker::new(HEARTBEAT_INTERVAL);
+        let mut probing = pin!(self.probe_for_fences());
         while self.is_enabled() {
             tokio::select! {
+                () = &mut probing => {}
                 _ = tick.tick() => self.router().tick(),
                 _ = heartbeat.tick() => self.router().heartbeat(),
                 // Locking the router removes the ended sockets.
                 () = self.has_ended_sockets.notified() => drop(self.router()),
             }
+        }
+    }
+
+    /// Probes at once after a quiet period, and at a limited rate otherwise. Never returns.
+    async fn probe_for_fences(&self) {
+        let needs_probes = self.router().needs_probes.clone();
+        loop {
+            needs_probes.notified().await;
+            let interval = {
+                let mut router = self.router();
+                router.probe_for_fences();
+                router.fence_probe_interval()
+            };
+            sleep(interval).await;
         }
     }
 

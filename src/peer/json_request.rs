@@ -19,17 +19,13 @@ pub(crate) async fn send<T: DeserializeOwned>(
     decode(&super::send_bytes(store, node, encode(request)?, timeout).await?)
 }
 
-/// Returns `None` if the bytes are not a known request.
-pub(crate) fn respond<R: DeserializeOwned, T: Serialize>(request: &[u8], handle: impl FnOnce(R) -> T) -> Option<Bytes> {
-    encode(&handle(decode(request)?))
-}
-
-fn encode(message: &impl Serialize) -> Option<Bytes> {
+pub(crate) fn encode(message: &impl Serialize) -> Option<Bytes> {
     let mut bytes = vec![VERSION];
     serde_json::to_writer(&mut bytes, message).ok()?;
     Some(bytes.into())
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+/// Returns `None` if the bytes are not a known message.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
 }

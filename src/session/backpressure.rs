@@ -25,12 +25,17 @@ const BACKPRESSURE_BUDGET_MAX: Duration = Duration::from_millis(500);
 /// A token bucket for the time that the player may spend waiting.
 pub struct BackpressureBudget {
     balance: Duration,
+    maximum: Duration,
     updated_at: Instant,
 }
 
 impl BackpressureBudget {
     pub fn new(now: Instant) -> Self {
-        Self { balance: BACKPRESSURE_BUDGET_MAX, updated_at: now }
+        Self::with_maximum(BACKPRESSURE_BUDGET_MAX, now)
+    }
+
+    pub(crate) fn with_maximum(maximum: Duration, now: Instant) -> Self {
+        Self { balance: maximum, maximum, updated_at: now }
     }
 
     /// Waits until each of these seats has ended or has half of its queue free, or until the timeout.
@@ -51,7 +56,7 @@ impl BackpressureBudget {
     /// Refills the budget for the time since the last wait, and returns the timeout for a wait that starts now.
     fn next_timeout(&mut self, now: Instant) -> Duration {
         let earned = now.saturating_duration_since(self.updated_at) / BUDGET_REFILL_DIVISOR;
-        self.balance = (self.balance + earned).min(BACKPRESSURE_BUDGET_MAX);
+        self.balance = (self.balance + earned).min(self.maximum);
         self.updated_at = now;
         BACKPRESSURE_WAIT_TIMEOUT.min(self.balance)
     }

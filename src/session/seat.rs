@@ -18,6 +18,7 @@
 
 mod ack_queue;
 mod attach_socket;
+mod burst;
 mod merged_reactions;
 mod pause;
 mod skipped_broadcasts;
@@ -40,7 +41,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use self::merged_reactions::MergeableReaction;
 pub use self::pause::PausedSeat;
-use self::{ack_queue::AckQueue, pause::DeferredPackets};
+use self::{ack_queue::AckQueue, burst::Backlog, pause::DeferredPackets};
 use super::offsets::EventEncodings;
 use crate::{
     auth::ShortKeyFingerprint,
@@ -98,6 +99,8 @@ struct LiveSeatSocket {
     merged_reactions: Vec<(Position, EncodedEvent)>,
     /// `Some` while the seat is paused: see `pause`.
     deferred: Option<Box<DeferredPackets>>,
+    /// `Some` while packets are queued for a seat that allows bursts: see `burst`.
+    backlog: Option<Box<Backlog>>,
 }
 
 pub struct Seat {
@@ -123,6 +126,7 @@ pub struct Seat {
     /// The number of stored broadcasts that excluded the socket since it last received an offset.
     skipped_broadcasts: AtomicUsize,
     disconnected: AtomicBool,
+    was_too_slow: AtomicBool,
     expires: Mutex<Option<Duration>>,
     signing_key: Mutex<Option<ShortKeyFingerprint>>,
     /// This connection's `info`, as JSON. The user's stored profile may come from another connection.
@@ -141,8 +145,8 @@ pub struct SeatBounds {
 
 #[derive(Clone, Copy)]
 pub(crate) struct SeatPolicy {
-    /// How many bytes may be queued until the seat is live.
-    pub waiting_bytes_max: usize,
+    /// How far the queue may exceed its limit until the seat is live, and later while the client keeps reading.
+    pub burst_bytes: usize,
     /// How many stored broadcasts may exclude the socket before it is sent a `moim:offset`.
     pub skipped_broadcasts_max: usize,
 }
@@ -150,7 +154,7 @@ pub(crate) struct SeatPolicy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeatWriteOutcome {
     Unchanged,
-    /// This packet made the transport's send queue more than half full.
+    /// The transport's send queue is more than half full, so the writer should wait for capacity.
     HalfFull,
     /// The seat has started holding events, so [`Seat::flush`] must be called soon.
     Held,
@@ -178,7 +182,7 @@ impl Seat {
             rooms,
             made: Instant::now(),
             gap: None,
-            policy: SeatPolicy { waiting_bytes_max: bounds.queue_bytes_max, skipped_broadcasts_max: 1 },
+            policy: SeatPolicy { burst_bytes: 0, skipped_broadcasts_max: 1 },
             bounds,
             stage: Mutex::new(stage),
             stage_changed: Notify::new(),
@@ -187,6 +191,7 @@ impl Seat {
             is_offset_stale: false.into(),
             skipped_broadcasts: 0.into(),
             disconnected: false.into(),
+            was_too_slow: false.into(),
             expires: Mutex::default(),
             signing_key: Mutex::default(),
             user_info: Mutex::default(),
@@ -282,11 +287,18 @@ impl Seat {
         if self.wants_offsets() { &event.with_offset } else { &event.plain }
     }
 
-    /// Waits until the seat is not paused and the transport's send queue is half empty, or the transport is closed.
+    /// Waits until the seat is not paused and the transport's send queue is half empty, or the transport is closed. A
+    /// seat that allows bursts waits until it is live and the queue is empty, which ends its backlog.
     pub async fn wait_for_capacity(&self) {
-        self.wait_for_pause_end().await;
+        let queued_bytes_max = if self.allows_bursts() {
+            self.wait_for_replay_end().await;
+            0
+        } else {
+            self.wait_for_pause_end().await;
+            self.half_queue_bytes()
+        };
         if let Some(transport) = self.transport() {
-            transport.wait_until_drained(self.half_queue_bytes()).await;
+            transport.wait_until_drained(queued_bytes_max).await;
         }
     }
 
@@ -354,6 +366,11 @@ impl Seat {
     /// True if the server has disconnected the client permanently.
     pub fn is_disconnected(&self) -> bool {
         self.disconnected.load(Ordering::Acquire)
+    }
+
+    /// True if the client was cut off for reading too slowly.
+    pub(crate) fn was_too_slow(&self) -> bool {
+        self.was_too_slow.load(Ordering::Acquire)
     }
 
     /// Ends the seat, and leaves the transport open for its other namespaces.

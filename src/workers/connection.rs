@@ -14,7 +14,7 @@ use tokio::{
 use super::{
     Workers,
     frame::{Payload, encode_frame, read_frame},
-    link::LinkSignals,
+    link::{Link, LinkSignals},
     message::{Feature, Hello, NodeMessage},
     router::{LinkRefusal, Router},
 };
@@ -24,6 +24,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closed connection's last messages may wait at a barrier. The operations that they are waiting for may
 /// have been lost with the worker.
 const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a burst may wait for its clients in total. Their other output on this link waits as long.
+const BACKPRESSURE_BUDGET: Duration = Duration::from_secs(3);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 const LABEL_CHARS_MAX: usize = 128;
 
@@ -112,15 +114,19 @@ impl Workers {
         signals: &LinkSignals,
         mut reader: impl AsyncRead + Unpin,
     ) -> io::Result<Infallible> {
-        let mut budget = BackpressureBudget::new(Instant::now());
+        let mut budget = BackpressureBudget::with_maximum(BACKPRESSURE_BUDGET, Instant::now());
+        let is_full = |router: &Router| router.tables.links.get(&worker).is_some_and(Link::is_full_behind_fence);
         loop {
             let (message, payload) = read_frame(&mut reader).await?;
-            let half_full_seats = {
+            let (half_full_seats, waits_for_fence) = {
                 let mut router = self.router();
                 check_open(signals)?;
                 router.receive(worker, message, payload);
-                mem::take(&mut router.half_full)
+                (mem::take(&mut router.half_full), is_full(&router))
             };
+            if waits_for_fence {
+                self.wait_for(|router| (!is_full(router)).then_some(())).await;
+            }
             budget.wait_for_seat_capacity(&half_full_seats).await;
             consume_budget().await;
         }

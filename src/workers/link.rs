@@ -18,8 +18,10 @@ use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    fence_probes::FenceProbes,
     frame::{Payload, encode_frame, to_json},
-    message::{Hello, NodeMessage, RequestId, WorkerMessage},
+    input_queue::InputQueue,
+    message::{Feature, Hello, Lane, NodeMessage, RequestId, WorkerMessage},
     status::WorkerPhase,
     unhandled_events::UnhandledEvents,
 };
@@ -31,8 +33,8 @@ pub const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONGESTED_BYTES: usize = 1 << 20;
 /// The link is closed if more than this is buffered in either direction.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// Rough size of a message without its payload.
-const MESSAGE_BASE_BYTES: usize = 256;
+/// With this many bytes behind a fence, the connection is not read (backpressure).
+const FENCED_BYTES_MAX: usize = 2 << 20;
 
 /// Signals from the router to the task that serves a link's connection.
 #[derive(Default)]
@@ -86,12 +88,11 @@ pub struct Link {
     #[serde(skip)]
     pub unhandled: UnhandledEvents,
     #[serde(skip)]
+    pub probes: FenceProbes,
+    #[serde(skip)]
     output: Vec<u8>,
-    /// The worker's messages that wait at a barrier (see [`Self::pop_input`]).
     #[serde(skip)]
-    input: VecDeque<(WorkerMessage, Payload)>,
-    #[serde(skip)]
-    input_bytes: usize,
+    inputs: [InputQueue; Lane::ALL.len()],
 }
 
 impl Link {
@@ -114,9 +115,9 @@ impl Link {
             checks_handshakes: false,
             handshakes: HashMap::new(),
             unhandled: UnhandledEvents::default(),
+            probes: FenceProbes::default(),
             output: Vec::new(),
-            input: VecDeque::new(),
-            input_bytes: 0,
+            inputs: Default::default(),
         }
     }
 
@@ -124,6 +125,16 @@ impl Link {
     /// link, because it may have exited meanwhile.
     pub fn current_phase(&self) -> WorkerPhase {
         if self.is_paused && self.phase == WorkerPhase::Ready { WorkerPhase::Starting } else { self.phase }
+    }
+
+    /// A stopping worker of an earlier release assumes that any `server_event` may have changed the sockets that it
+    /// moves, even a probe.
+    pub fn accepts_probes(&self) -> bool {
+        match self.phase {
+            WorkerPhase::Ready => self.hello.has(Feature::EmptyAcks),
+            WorkerPhase::Stopping => self.hello.has(Feature::Fences) && !self.hello.emit_only,
+            WorkerPhase::Starting | WorkerPhase::EmitOnly => false,
+        }
     }
 
     pub fn send(&mut self, message: &NodeMessage) {
@@ -158,25 +169,31 @@ impl Link {
 
     /// True if the link must be closed. Unlike congestion, this ignores frames for the next connection.
     pub fn is_overloaded(&self) -> bool {
-        self.output.len() > BUFFERED_BYTES_MAX || self.input_bytes > BUFFERED_BYTES_MAX
+        self.output.len() > BUFFERED_BYTES_MAX || self.inputs.iter().any(|input| input.bytes > BUFFERED_BYTES_MAX)
     }
 
-    pub fn push_input(&mut self, message: WorkerMessage, payload: Payload) {
-        self.input_bytes += MESSAGE_BASE_BYTES + payload.bytes();
-        self.input.push_back((message, payload));
+    pub fn input(&self, lane: Lane) -> &InputQueue {
+        &self.inputs[lane as usize]
+    }
+
+    pub fn input_mut(&mut self, lane: Lane) -> &mut InputQueue {
+        &mut self.inputs[lane as usize]
+    }
+
+    pub fn push_input(&mut self, lane: Lane, message: WorkerMessage, payload: Payload) {
+        self.inputs[lane as usize].push_message(message, payload, self.probes.last_acked);
+    }
+
+    pub fn pop_input(&mut self, lane: Lane) -> Option<(WorkerMessage, Payload)> {
+        self.inputs[lane as usize].pop_message(self.played)
     }
 
     pub fn has_input(&self) -> bool {
-        !self.input.is_empty()
+        self.inputs.iter().any(|input| !input.is_empty())
     }
 
-    /// Takes the worker's next message, unless it is a barrier for an operation that this node has not played yet.
-    pub fn pop_input(&mut self) -> Option<(WorkerMessage, Payload)> {
-        let is_blocked =
-            |message: &WorkerMessage| matches!(message, WorkerMessage::Barrier { sequence } if *sequence > self.played);
-        let (message, payload) = self.input.pop_front_if(|(message, _)| !is_blocked(message))?;
-        self.input_bytes -= MESSAGE_BASE_BYTES + payload.bytes();
-        Some((message, payload))
+    pub fn is_full_behind_fence(&self) -> bool {
+        self.inputs.iter().any(|input| input.bytes > FENCED_BYTES_MAX && input.blocking_fence().is_some())
     }
 
     /// Sends `pause` as the last message of this connection.

@@ -63,6 +63,8 @@ pub enum Feature {
     Commit,
     /// The worker delivers a `server_event` once, even if its sender repeats it through another node.
     Deduplicate,
+    /// The node knows fences, or the worker accepts probes while it stops.
+    Fences,
 }
 
 impl Feature {
@@ -72,6 +74,7 @@ impl Feature {
             Self::EmptyAcks => "empty_acks",
             Self::Commit => "commit",
             Self::Deduplicate => "deduplicate",
+            Self::Fences => "fences",
         }
     }
 }
@@ -111,6 +114,18 @@ pub struct OwnSocket {
     pub generation: Option<Generation>,
 }
 
+/// A link has two input queues. Proposals have their own, because a barrier in the other one may be waiting for them.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Lane {
+    Proposals,
+    Messages,
+}
+
+impl Lane {
+    pub const ALL: [Self; 2] = [Self::Proposals, Self::Messages];
+}
+
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum WorkerMessage {
@@ -126,6 +141,8 @@ pub enum WorkerMessage {
     },
     Barrier {
         sequence: u64,
+        /// Makes this message a fence in that lane. An earlier release would close the link on a new type of message.
+        fence: Option<Lane>,
     },
     Ready(Program),
     Cors {
@@ -139,6 +156,9 @@ pub enum WorkerMessage {
     },
     Sync {
         id: RequestId,
+        /// True if the response also waits for the other workers' earlier changes.
+        #[serde(default)]
+        workers: bool,
     },
     Accept {
         socket: SocketId,
@@ -190,6 +210,9 @@ pub enum WorkerMessage {
     FetchSockets {
         id: RequestId,
         to: Selection,
+        /// True if the request bypasses barriers and fences.
+        #[serde(default)]
+        immediate: bool,
     },
     ChangeRooms {
         id: RequestId,
@@ -247,6 +270,33 @@ pub enum WorkerMessage {
         client: ClientId,
     },
     Paused,
+}
+
+impl WorkerMessage {
+    /// True for a barrier that waits for an operation after `played`.
+    pub fn blocks_at(&self, played: u64) -> bool {
+        matches!(self, Self::Barrier { sequence, .. } if *sequence > played)
+    }
+
+    /// True if the message can change which sockets an emit selects, or what a query returns.
+    pub fn is_change(&self) -> bool {
+        use WorkerMessage::*;
+        match self {
+            Accept { .. } | Describe { .. } | Rooms { .. } | ChangeRooms { .. } => true,
+            Disconnect { .. } | Close { .. } | DisconnectSockets { .. } => true,
+            Propose { .. } => !self.is_event(),
+            _ => false,
+        }
+    }
+
+    /// True if the message sends an event or an ack to clients.
+    pub fn is_event(&self) -> bool {
+        use WorkerMessage::*;
+        matches!(
+            self,
+            Emit { .. } | Ack { .. } | Broadcast { .. } | Propose { operation: Operation::Broadcast { .. }, .. }
+        )
+    }
 }
 
 /// An operation for the log.
@@ -340,6 +390,9 @@ pub enum NodeMessage<'a> {
         client: ClientId,
         socket: SocketId,
         reason: EndReason,
+        /// True if the client was cut off for reading too slowly.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        slow: bool,
     },
     Detach {
         client: ClientId,

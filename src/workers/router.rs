@@ -10,13 +10,15 @@
 //! | `sockets`, `seats` | a socket's life, from CONNECT to its end; its queue of outbound packets |
 //! | `upgrade` | passes the tables through an upgrade in place |
 //! | `dispatch` | handles each message from a worker |
+//! | `fences` | makes emits and queries wait for other workers' joins and leaves |
 //! | `selections`, `server_events` | calls that change other workers' sockets; events between workers |
-//! | `probes` | measures how far each worker is behind |
+//! | `probes` | checks that a worker has sent its changes, and measures how far it is behind |
 //! | `operators` | the lists, emits and disconnects of the admin API |
 //! | `proposals`, `play` | a worker's operations on their way into the log, and from it to the sockets |
 
 mod clients;
 mod dispatch;
+mod fences;
 mod handshakes;
 mod links;
 mod moves;
@@ -42,8 +44,8 @@ use moim_raft::command::{Position, Sid, WorkerId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 
-use self::clients::Client;
 pub use self::links::LinkRefusal;
+use self::{clients::Client, fences::Fences};
 use super::{
     link::Link,
     message::{ClientId, EngineSettings, RequestId, SocketId},
@@ -68,6 +70,8 @@ pub struct Router {
     broadcast_retention: Duration,
     /// Notified when a client gets a worker, a link is paused or closed, or a stopping worker passes a barrier.
     changed: Arc<Notify>,
+    /// Notified when a fence awaits a worker that has not been probed since.
+    pub needs_probes: Arc<Notify>,
     pub tables: Tables,
     clients_by_transport: HashMap<u64, ClientId>,
     /// Sockets that are bound to a session, and sockets that await one (see `play`).
@@ -77,13 +81,14 @@ pub struct Router {
     unlinked_sequences: HashMap<WorkerId, u64>,
     /// The position of the latest effect that the player has passed to the router.
     played: Position,
+    fences: Fences,
     /// Handshakes that are waiting for a worker's CORS decision.
     cors_checks: HashMap<RequestId, oneshot::Sender<Option<CorsDecision>>>,
     /// True once an upgrade in place has begun to pause the links.
     is_pausing: bool,
     /// True once the workers have been told that this node is stopping.
     has_announced_stop: bool,
-    /// Seats whose queue has become half full. The task that wrote to them takes this list, and waits for capacity.
+    /// Seats whose queue is half full. The task that wrote to them takes this list, and waits for capacity.
     pub half_full: Vec<Arc<Seat>>,
     totals: WorkerTotals,
 }
@@ -135,12 +140,14 @@ impl Router {
             session_ttl: config.session.ttl,
             broadcast_retention: config.broadcast_retention(),
             changed,
+            needs_probes: Arc::default(),
             tables: Tables { last_ack, ..Tables::default() },
             clients_by_transport: HashMap::new(),
             sessions: HashMap::new(),
             awaited_sessions: HashMap::new(),
             unlinked_sequences: HashMap::new(),
             played: Position(0),
+            fences: Fences::default(),
             cors_checks: HashMap::new(),
             is_pausing: false,
             has_announced_stop: false,

@@ -31,7 +31,8 @@ pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
     if let Some(response) = extension::respond(&request, |request| handle_extension_request(&node, request)) {
         return response;
     }
-    if let Some(response) = json_request::respond(&request, |request| worker_sockets::respond_locally(&node, &request))
+    if let Some(request) = json_request::decode(&request)
+        && let Some(response) = json_request::encode(&worker_sockets::respond_locally(&node, &request).await)
     {
         return response;
     }

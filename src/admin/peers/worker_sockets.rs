@@ -61,7 +61,7 @@ impl Routers {
         let node = &self.node;
         let requests = self.responsive.iter().map(|(id, _)| async move {
             if *id == node.store.node() {
-                return respond_locally(node, request)?.parse();
+                return respond_locally(node, request).await?.parse();
             }
             json_request::send::<Option<T>>(&node.store, *id, request, ROUTER_TIMEOUT).await?
         });
@@ -107,7 +107,8 @@ impl Routers {
 
 /// Returns this node's response, or `None` for a mutation while an upgrade in place is resuming clients, since they
 /// would miss it.
-pub(super) fn respond_locally(node: &Node, request: &OperatorRequest) -> Option<JsonText> {
+pub(super) async fn respond_locally(node: &Node, request: &OperatorRequest) -> Option<JsonText> {
+    node.workers.sync_with_workers().await;
     let is_change = matches!(request, OperatorRequest::Emit(_) | OperatorRequest::Disconnect { .. });
     if is_change && node.upgrade.is_resuming_clients() {
         return None;

@@ -70,6 +70,7 @@ impl Seat {
             batched_offset: None,
             merged_reactions: Vec::new(),
             deferred: None,
+            backlog: None,
         });
         self.stage_changed.notify_waiters();
     }

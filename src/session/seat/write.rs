@@ -169,15 +169,19 @@ impl Seat {
             SeatStage::Live(LiveSeatSocket { deferred: Some(deferred), .. }) => {
                 Ok(packet.map_or(SeatWriteOutcome::Unchanged, |packet| self.defer_packet(deferred, packet)))
             }
+            SeatStage::Live(live) if self.allows_bursts() => {
+                live.update_backlog();
+                self.send_held_then_packet(live, packet, cache).map(|_| self.add_to_backlog(live))
+            }
             SeatStage::Live(live) => self.send_held_then_packet(live, packet, cache),
             SeatStage::Waiting { queue, bytes, .. } => {
                 let Some(packet) = packet else { return Ok(SeatWriteOutcome::Unchanged) };
-                if *bytes > self.policy.waiting_bytes_max || queue.len() >= SEND_QUEUE_PACKETS_MAX {
+                if *bytes > self.burst_limit() || queue.len() >= SEND_QUEUE_PACKETS_MAX {
                     Err(self.cut_slow_client("more messages arrived since it reconnected than its queue can hold"))
                 } else {
                     *bytes += self.packet_bytes(&packet);
                     queue.push_back(packet);
-                    Ok(SeatWriteOutcome::Unchanged)
+                    Ok(self.burst_outcome(*bytes, queue.len()))
                 }
             }
         };
@@ -211,7 +215,7 @@ impl Seat {
     }
 
     pub(super) fn send_packet(&self, sink: &SocketSink, packet: SeatPacket) -> Result<(), SeatGone> {
-        self.send_packet_with_extra_capacity(sink, packet, 0)
+        self.send_packet_with_extra_capacity(sink, packet, self.policy.burst_bytes)
     }
 
     /// The socket's queue may exceed its limit by `extra` bytes, until it is empty again.
@@ -242,7 +246,8 @@ impl Seat {
     }
 
     /// The client cannot be notified, because it is not reading.
-    fn cut_slow_client(&self, why: &str) -> SeatGone {
+    pub(super) fn cut_slow_client(&self, why: &str) -> SeatGone {
+        self.was_too_slow.store(true, Ordering::Release);
         self.bounds.slow.inc();
         self.cut_transport();
         let sid = &self.holder.sid;

@@ -10,6 +10,7 @@ const { Internals } = require("./clients/internals");
 const { within } = require("./common/wait");
 const { createAdapter } = require("./messaging/adapter");
 const { Outbox } = require("./messaging/outbox");
+const { Queries } = require("./messaging/queries");
 const { Selections } = require("./messaging/selections");
 const { ServerEvents } = require("./messaging/server_events");
 const { Cluster } = require("./nodes/cluster");
@@ -67,6 +68,7 @@ class Worker {
     /** @type {Cluster} */
     this.cluster = new Cluster(settings, this);
     this.outbox = new Outbox(this.cluster);
+    this.queries = new Queries(this);
     this.startup = new Startup(this, io);
     this.#installAdapter(io);
     /** The timer keeps the process alive until the worker has stopped. */
@@ -118,7 +120,7 @@ class Worker {
       name,
       ...this.startup.identity(),
       ...switches,
-      features: ["cors", "empty_acks", "commit", "deduplicate"],
+      features: ["cors", "empty_acks", "commit", "deduplicate", "fences"],
       confirmed,
       peers,
     };
@@ -130,6 +132,7 @@ class Worker {
     switch (message.type) {
       case "welcome":
         link.knowsCommit = Boolean(message.features?.includes("commit"));
+        link.knowsFences = Boolean(message.features?.includes("fences"));
         if (this.#recoveryMs > message.session_ttl_ms)
           this.settings.warn("maxDisconnectionDuration is longer than session.ttl of the nodes, which limits it");
         if (this.isReady && !this.isStopping) this.sendReady(link);
@@ -155,6 +158,7 @@ class Worker {
       case "ack":
         return this.ackListeners.get(message.id)?.(internals.decode(payload, "ACK") ?? []);
       case "server_event":
+        if (message.worker === this.id) return this.#ackProbe(link, message.id);
         this.serverEventCount++;
         this.#selections.skipUpTo(message.worker, message.calls ?? 0);
         return this.serverEvents.receive(link, message, payload);
@@ -240,6 +244,11 @@ class Worker {
       if (args.length > 0) throw new Error("moim: a worker needs no other adapter. Remove the call of io.adapter()");
       return Adapter;
     };
+  }
+
+  /** The ack follows all output so far, including changes of `socket.data`. @param {Link} link @param {number} id */
+  #ackProbe(link, id) {
+    this.queries.afterReads(() => this.outbox.send(link, { type: "server_ack", worker: this.id, id }, { json: "[]" }));
   }
 
   /** @param {Client} client @param {Message} message @param {string} state */

@@ -1,6 +1,7 @@
 //! Dispatches each message from a worker to the part of the router that handles it.
 //!
-//! A `barrier` message holds back the worker's later messages until this node has played a given log operation.
+//! A `barrier` message holds back the worker's later messages until this node has played a given log operation, and a
+//! fence until it has the other workers' changes (see `fences`).
 
 use std::time::Instant;
 
@@ -12,28 +13,36 @@ use crate::{
     socketio::{EncodedEvent, adapter::PacketType},
     workers::{
         frame::Payload,
-        message::{Call, WorkerMessage},
+        message::{Call, Lane, WorkerMessage},
         socket_table::{AckRoute, ConnectDecision, Socket},
     },
 };
 
 impl Router {
-    /// Handles a message. Proposals bypass any barrier, because the barrier may be waiting for them. Messages whose
-    /// order does not matter bypass it too.
+    /// Handles or queues a message. Messages whose order does not matter bypass the queues.
     pub fn receive(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
         use WorkerMessage::*;
-        let bypasses_barrier =
-            matches!(message, Heartbeat { .. } | Cors { .. } | HandshakeChecked { .. } | Propose { .. });
-        if bypasses_barrier {
-            return self.dispatch(worker, message, payload);
+        // Under backpressure, a heartbeat may be far behind the messages that are being read.
+        self.with_link(worker, |link| link.heard_at = Instant::now());
+        let lane = match message {
+            Heartbeat { .. } | Cors { .. } | HandshakeChecked { .. } | FetchSockets { immediate: true, .. } => {
+                return self.dispatch(worker, message, payload);
+            }
+            ServerAck { worker: sender, id } if sender == worker => return self.receive_probe_ack(worker, id),
+            Barrier { fence: Some(lane), .. } => return self.add_fence(worker, lane),
+            Propose { .. } => Lane::Proposals,
+            _ => Lane::Messages,
+        };
+        if message.is_event() {
+            self.queue_behind_fences(worker, lane);
         }
-        self.with_link(worker, |link| link.push_input(message, payload));
-        self.dispatch_input(worker);
+        self.with_link(worker, |link| link.push_input(lane, message, payload));
+        self.dispatch_input(worker, lane);
     }
 
-    /// Handles a worker's queued messages, up to a barrier that this node has not reached.
-    pub(super) fn dispatch_input(&mut self, worker: WorkerId) {
-        while let Some((message, payload)) = self.tables.links.get_mut(&worker).and_then(|link| link.pop_input()) {
+    /// Handles a worker's queued messages, up to a fence, or a barrier that this node has not reached.
+    pub(super) fn dispatch_input(&mut self, worker: WorkerId, lane: Lane) {
+        while let Some((message, payload)) = self.tables.links.get_mut(&worker).and_then(|link| link.pop_input(lane)) {
             self.dispatch(worker, message, payload);
         }
     }
@@ -43,10 +52,9 @@ impl Router {
         let encode_payload =
             |offset: Option<String>| EncodedEvent::broadcast(&payload.json, &payload.attachments, offset.as_deref());
         match message {
-            Heartbeat { checks_handshakes } => self.with_link(worker, |link| {
-                link.heard_at = Instant::now();
-                link.checks_handshakes = checks_handshakes;
-            }),
+            Heartbeat { checks_handshakes } => {
+                self.with_link(worker, |link| link.checks_handshakes = checks_handshakes)
+            }
             Propose { sequence, confirmed, operation } => self.propose(worker, sequence, confirmed, operation, payload),
             // A barrier has done its job by the time it leaves the queue.
             Barrier { .. } => {}
@@ -57,7 +65,8 @@ impl Router {
                 }
             }
             HandshakeChecked { id, refusal } => self.finish_handshake_check(worker, id, refusal),
-            Sync { id } => {
+            Sync { id, workers: true } => self.sync_with_other_workers(worker, id),
+            Sync { id, workers: false } => {
                 self.with_link(worker, |link| link.syncs.push(id));
                 self.respond_to_syncs();
             }
@@ -97,7 +106,7 @@ impl Router {
                     self.emit(socket, &event, ack, volatile);
                 }
             }
-            FetchSockets { id, to } => {
+            FetchSockets { id, to, .. } => {
                 let describe = |socket: &Socket| {
                     json!({
                         "sid": socket.sid,
@@ -124,9 +133,6 @@ impl Router {
                 self.disconnect_selected(Call { worker, number: call }, &to, close)
             }
             ServerEvent { ns, id, calls, serial } => self.relay_server_event(worker, &ns, id, calls, serial, &payload),
-            ServerAck { worker: sender, id } if sender == worker => {
-                self.with_link(worker, |link| link.unhandled.record_response(id))
-            }
             ServerAck { worker: sender, id } => self.relay_server_ack(worker, sender, id, &payload),
 
             Stopping { id } => {

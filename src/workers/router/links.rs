@@ -65,7 +65,7 @@ impl Router {
 
         let session_ttl_ms = self.session_ttl.as_millis() as u64;
         let settings = &self.engine_settings;
-        let features = &[Feature::Commit.name()];
+        let features = &[Feature::Commit.name(), Feature::Fences.name()];
         link.begin_connection(&NodeMessage::Welcome { resumed, session_ttl_ms, settings, features });
         let signals = link.signals.clone();
         self.send_status();
@@ -75,6 +75,7 @@ impl Router {
 
     pub fn pause_links(&mut self) {
         self.is_pausing = true;
+        self.release_fences();
         self.tables.links.values_mut().for_each(Link::pause);
         if !self.tables.links.is_empty() {
             tracing::info!("upgrading in place: waiting for the workers to pause");
@@ -140,6 +141,7 @@ impl Router {
         self.close_clients_of_lost_worker(&link, clients, why);
         self.cancel_server_acks(&link);
         self.respond_to_syncs();
+        self.release_fences();
         self.send_status();
         self.changed.notify_waiters();
     }
@@ -197,6 +199,8 @@ impl Router {
         self.close_links_where("too many messages are queued on its link", Link::is_overloaded);
         self.assign_waiting_clients();
         self.send_probes();
+        self.log_overdue_workers();
+        self.release_fences();
         if !self.has_announced_stop && self.node.is_stopping() {
             self.has_announced_stop = true;
             self.send_status();
@@ -217,6 +221,7 @@ impl Router {
         self.expire_waiting_clients();
         self.report_transport_upgrades();
         self.end_orphaned_sockets();
+        self.cut_stalled_clients();
     }
 
     pub(super) fn send_status(&mut self) {

@@ -9,7 +9,7 @@ use moim_raft::command::{AttachedSession, Broadcast, Effect, Position, SessionEp
 
 use super::{Router, sockets::FIRST_GENERATION};
 use crate::workers::{
-    message::{EndReason, NodeMessage, SocketId, selects_by_sid},
+    message::{EndReason, Lane, NodeMessage, SocketId, selects_by_sid},
     status::WorkerPhase,
 };
 
@@ -182,7 +182,8 @@ impl Router {
         link.confirm(CONFIRM_BATCH);
         let is_stopping = link.phase == WorkerPhase::Stopping;
         // A barrier in the worker's input may have been waiting for this operation.
-        self.dispatch_input(worker);
+        self.dispatch_input(worker, Lane::Messages);
+        self.release_fences();
         if is_stopping {
             self.changed.notify_waiters();
         }

@@ -1,17 +1,18 @@
-//! Probes the workers, and reports how far each is behind its clients' events (see `unhandled_events`).
+//! Probes the workers for `fences`, and to report how far each is behind its clients' events (see `unhandled_events`).
 //!
 //! A probe is a `server_event` for a namespace that cannot exist, because all released workers respond to that with an
 //! empty ack, without running any of the application's code. Unlike a real event, it names its receiver as its sender.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use moim_raft::command::WorkerId;
+
 use super::Router;
 use crate::workers::{
     WorkerEventAge,
     frame::encode_frame,
     link::Link,
-    message::{Feature, NodeMessage},
-    status::WorkerPhase,
+    message::{NodeMessage, RequestId},
 };
 
 const NO_NAMESPACE: &str = "";
@@ -21,17 +22,37 @@ impl Router {
     pub(super) fn send_probes(&mut self) {
         let links = self.tables.links.iter().filter(|(_, link)| link.unhandled.needs_probe());
         for worker in links.map(|(worker, _)| *worker).collect::<Vec<_>>() {
-            if !self.tables.links.get(&worker).is_some_and(accepts_probes) {
+            if !self.tables.links.get(&worker).is_some_and(Link::accepts_probes) {
                 self.with_link(worker, |link| link.unhandled.forget_unprobed());
                 continue;
             }
-            let id = self.tables.next_id();
-            let probe = NodeMessage::ServerEvent { ns: NO_NAMESPACE, worker, id: Some(id), calls: 0, serial: None };
-            self.with_link(worker, |link| {
-                link.send_frame(&encode_frame(&probe, &NO_ARGUMENTS.to_owned().into()));
-                link.unhandled.record_probe(id);
-            });
+            let id = self.send_probe(worker);
+            self.with_link(worker, |link| link.unhandled.record_probe(id));
         }
+    }
+
+    pub fn probe_for_fences(&mut self) {
+        let links = self.tables.links.iter().filter(|(_, link)| link.probes.needs_probe());
+        for worker in links.map(|(worker, _)| *worker).collect::<Vec<_>>() {
+            let id = self.send_probe(worker);
+            self.with_link(worker, |link| link.probes.record_probe(id));
+        }
+    }
+
+    fn send_probe(&mut self, worker: WorkerId) -> RequestId {
+        let id = self.tables.next_id();
+        let probe = NodeMessage::ServerEvent { ns: NO_NAMESPACE, worker, id: Some(id), calls: 0, serial: None };
+        self.with_link(worker, |link| link.send_frame(&encode_frame(&probe, &NO_ARGUMENTS.to_owned().into())));
+        id
+    }
+
+    pub(super) fn receive_probe_ack(&mut self, worker: WorkerId, id: RequestId) {
+        self.with_link(worker, |link| {
+            link.unhandled.record_response(id);
+            link.probes.record_ack(id);
+        });
+        self.release_fences();
+        self.request_probes();
     }
 
     /// Covers both the events on each worker's link, and those still in its clients' inboxes.
@@ -50,9 +71,4 @@ impl Router {
         }
         ages.into_values().collect()
     }
-}
-
-/// A stopping worker gets none, because it assumes that any `server_event` may have changed the sockets that it moves.
-fn accepts_probes(link: &Link) -> bool {
-    link.phase == WorkerPhase::Ready && link.hello.has(Feature::EmptyAcks)
 }

@@ -11,8 +11,8 @@ use crate::{
 };
 
 const SEAT_POLICY: SeatPolicy = SeatPolicy {
-    // Socket.IO does not limit what an app emits while a client connects, and the client cannot read any of it yet.
-    waiting_bytes_max: 32 << 20,
+    // Socket.IO does not limit what an app emits at once, such as the first state of a document.
+    burst_bytes: 32 << 20,
     // Socket.IO sends an excluded socket nothing, whereas its `onAny` listener would see each `moim:offset`. These
     // events are therefore rare, yet frequent enough that skipped broadcasts use little of `replay.limit`.
     skipped_broadcasts_max: 256,
@@ -48,6 +48,12 @@ impl Router {
         seat.add_skipped_broadcasts(socket.skipped);
         seat.set_transport(self.transport_of(socket.client)?);
         Some(Arc::new(seat))
+    }
+
+    pub(super) fn cut_stalled_clients(&self) {
+        for seat in self.tables.sockets.accepted().filter_map(|(_, socket)| socket.seat.as_ref()) {
+            seat.cut_if_stalled();
+        }
     }
 
     /// Writes to a socket's seat. A seat that cannot accept a packet cuts its transport, which ends the socket.

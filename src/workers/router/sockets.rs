@@ -153,6 +153,7 @@ impl Router {
         if has_session && reason.is_recoverable() {
             self.record_lost_session(client, sid);
         }
+        let slow = seat.as_ref().is_some_and(|seat| seat.was_too_slow());
         if let Some(seat) = seat {
             // An accepted socket's seat is not vacated, because its packets may still be waiting for the CONNECT reply.
             if !is_accepted {
@@ -162,7 +163,7 @@ impl Router {
             }
             self.node.clients().remove(&seat);
         }
-        self.enqueue(client, &NodeMessage::End { client, socket: id, reason });
+        self.enqueue(client, &NodeMessage::End { client, socket: id, reason, slow });
         self.remove_from_client(client, id);
     }
 

@@ -17,6 +17,7 @@
 //! | `upgrade [CLIENT…]` | prints the tables, and passes them and these clients to a new router |
 //! | `snapshot` | a snapshot replaces the state |
 //! | `expire`, `backlog BYTES` | `workers.timeout` passes; sets `workers.backlog` |
+//! | `timeout` | the current fences and queries time out |
 //! | `status` | prints the non-zero counts |
 
 mod script_node;
@@ -65,7 +66,13 @@ fn new_router(node: &Arc<ScriptNode>) -> Router {
     let namespaces = WorkerNamespaces { entries: vec!["/".to_owned()], hub: Default::default() };
     let mut router = Router::new(node.clone(), &FullConfig::default(), namespaces, Arc::default());
     router.tables.last_ack = 0; // Otherwise, ack ids start at random.
+    set_fence_timeouts(&mut router, Duration::MAX);
     router
+}
+
+fn set_fence_timeouts(router: &mut Router, timeout: Duration) {
+    router.fences.timeout = timeout;
+    router.fences.query_timeout = timeout;
 }
 
 fn sid_of(client: &str) -> Sid {
@@ -296,11 +303,17 @@ impl goldenscript::Runner for RouterRunner {
                 self.router.expire_waiting_clients();
             }
             ("backlog", [bytes]) => self.router.settings.backlog = bytes.parse()?,
+            ("timeout", []) => {
+                set_fence_timeouts(&mut self.router, Duration::ZERO);
+                self.router.release_fences();
+                set_fence_timeouts(&mut self.router, Duration::MAX);
+            }
             ("status", []) => self.print_status(),
             (name, [client, args @ ..]) => self.run_client_command(name, client, args)?,
             _ => return Err("unknown command".into()),
         }
 
+        self.router.probe_for_fences();
         for worker in Vec::from_iter(self.router.tables.links.keys().copied()) {
             self.print_frames(worker)?;
         }

@@ -145,6 +145,7 @@ class Binding {
     else if (origin.session) worker.outbox.propose({ type: "open" }, { json: origin.session });
     origin.session = origin.recovered = undefined;
     this.phase = "connected";
+    worker.outbox.recordRoomChange();
     this.saveData();
     this.sendDeferredRooms([origin.sid]);
     this.#send({ type: "describe", handshake: tryJson(socket.handshake) ?? "{}" });
@@ -305,6 +306,9 @@ class Binding {
     if (this.#isGivenAway) return this.worker.outbox.changeRooms({ ns, rooms: [sid], except: [] }, rooms, join);
     if (join && this.guard) this.guard.joins += rooms.length;
     this.#sendRooms(rooms, join);
+    // The program may signal another process, and then block the event loop for longer than a fence waits. Further
+    // changes of this turn are written together, because they would otherwise take several commits.
+    if (rooms.length > 0 && this.worker.outbox.recordRoomChange()) this.worker.outbox.flushLinks();
   }
 
   /** Applies another worker's `socketsJoin` or `socketsLeave`. @param {string[]} rooms @param {boolean} join */
@@ -354,11 +358,14 @@ class Binding {
    */
   call(name, action, isConnection = false) {
     const endWatch = this.guard?.watch(isConnection ? undefined : name, true);
+    const { outbox } = this.worker;
+    outbox.isInClientEvent = !isConnection;
     try {
       const promises = action();
       this.track(name, promises, isConnection);
       return promises.length > 0;
     } finally {
+      outbox.isInClientEvent = false;
       endWatch?.();
       this.#checkData();
       if (isConnection) this.worker.method?.onSetUp?.(this);

@@ -15,6 +15,9 @@ const { Connection } = require("./connection");
 const MOVE_MESSAGES = new Set(["no_successor", "restored", "committed", "aborted"]);
 /** How long a node's drain waits for an ack that no handler awaits. The client may never send it. */
 const DRAIN_ACK_TIMEOUT_MS = 1000;
+const SLOW_CLIENT =
+  "a client was disconnected, because it did not read its events fast enough. " +
+  "Emit less to it, or raise limits.queue-bytes on the nodes";
 
 class Client {
   /** Sockets by the node's number. @type {Map<number, Binding>} */
@@ -174,6 +177,7 @@ class Client {
       case "upgrade":
         return this.connection.markUpgraded();
       case "end":
+        if (message.slow) this.worker.settings.warn(SLOW_CLIENT);
         if (!message.reason.includes("namespace")) this.#closeReason = message.reason;
         if (message.reason === "parse error")
           isolate(() => binding?.socket && binding.emitReserved("error", [new Error("invalid packet")]));

@@ -130,7 +130,9 @@ function createAdapter(worker) {
         return bindings.get(room)?.emit(packet.data, packet.id, options.flags?.volatile);
       }
       const to = this.#select(options);
-      if (to) outbox.broadcast(to, internals.encode(packet.data), Boolean(options.flags?.volatile));
+      const isFenced = outbox.needsFence && !receiver && !options.flags?.local;
+      if (to)
+        outbox.broadcast(to, internals.encode(packet.data), { volatile: Boolean(options.flags?.volatile), isFenced });
     }
 
     /**
@@ -148,6 +150,7 @@ function createAdapter(worker) {
       if (!to) return void report(0);
       this.#notifyOutgoing(packet, options);
       const message = { type: "broadcast", to, volatile: options.flags?.volatile };
+      if (outbox.needsFence) outbox.fence();
       worker.collectAcks(message, packet.data, options.flags?.timeout ?? 0, onAck, report);
     }
 
@@ -159,7 +162,7 @@ function createAdapter(worker) {
         options,
         own.map(({ id }) => ({ sid: id })),
       );
-      const responses = await outbox.query({ type: "fetch_sockets", to });
+      const responses = await worker.queries.run({ type: "fetch_sockets", to });
       if (responses.length === 0)
         worker.settings.warn("fetchSockets returned only this worker's sockets, because no node is reachable");
       const others = responses.flat().map(({ sid, rooms, handshake, data }) => {
@@ -290,6 +293,7 @@ function createAdapter(worker) {
       }));
       const isLocal = options.flags?.local;
       if (currentRerun() || (isLocal && !own.some(({ generation }) => generation))) return sockets.forEach(changeOwn);
+      worker.queries.sendWaiting();
       outbox.beforeRepeating(() => sockets.forEach(changeOwn));
       changeOthers(this.#selectOthers(isLocal ? NO_SOCKETS : options, own));
     }

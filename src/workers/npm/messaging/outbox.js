@@ -3,6 +3,9 @@
 //
 // A message for a node waits there for the worker's earlier operations in the log. A step that needs the nodes'
 // responses blocks all later ones.
+//
+// Another worker may have joined a room and then signalled this process, faster than its join reaches the node. A
+// message that selects sockets therefore follows a *fence*, at which the node waits for the other workers' changes.
 "use strict";
 
 const { StepQueue } = require("../common/step_queue");
@@ -38,6 +41,10 @@ const roomBytes = (rooms) => rooms.reduce((sum, room) => sum + ROOM_OVERHEAD_BYT
 class Outbox {
   /** True if broadcasts go through the log, because this worker or another one has recovery. */
   usesLog = false;
+  /** True while the synchronous part of a listener for a client's event runs. */
+  isInClientEvent = false;
+  /** True if a socket has connected, joined or left in this turn of the event loop. */
+  #hasChangedRooms = false;
   /** Sockets whose data may have changed. It is saved before the next output. @type {Set<{ saveData(): void }>} */
   #dirty = new Set();
   #steps = new StepQueue();
@@ -74,7 +81,7 @@ class Outbox {
     this.#saveData();
     const runsAtOnce = !this.#steps.isBlocked;
     this.#steps.run(step);
-    if (runsAtOnce && this.#isExiting) for (const link of this.#cluster.links) link.flush();
+    if (runsAtOnce && this.#isExiting) this.flushLinks();
   }
 
   /** @param {Target} link @param {Message} message @param {Payload} [payload] */
@@ -99,16 +106,27 @@ class Outbox {
   }
 
   /**
-   * Resolves to the responses of all nodes that are neither lost nor stalled.
-   * @param {Message} message
-   * @returns {Promise<any[]>}
+   * A direct reaction to a client's event follows no signal, and is too common to pay for a fence. It needs one only
+   * after a join: of two sockets that join at once and announce it, one must hear of the other.
    */
-  async query(message) {
-    /** @type {unknown[]} */
-    const responses = await new Promise((resolve) =>
-      this.enqueue(() => resolve(Promise.all(this.#cluster.links.map((link) => this.queryNow(link, message))))),
-    );
-    return responses.filter((response) => response !== undefined);
+  get needsFence() {
+    return !this.isInClientEvent || this.#hasChangedRooms;
+  }
+
+  /** Makes the nodes handle later messages after the changes that other workers have made so far. */
+  fence() {
+    this.enqueue(() => this.#sendFences());
+  }
+
+  /** Records that a socket has connected, joined or left. Returns true for the first such change of this turn. */
+  recordRoomChange() {
+    if (this.#hasChangedRooms) return false;
+    setImmediate(() => (this.#hasChangedRooms = false));
+    return (this.#hasChangedRooms = true);
+  }
+
+  flushLinks() {
+    for (const link of this.#cluster.links) link.flush();
   }
 
   /**
@@ -150,7 +168,7 @@ class Outbox {
     const { links } = this.#cluster;
     this.#isExiting = true;
     this.#saveData();
-    for (const link of links) link.flush();
+    this.flushLinks();
     return !this.#steps.isBlocked && this.producer.hasSentAll && links.every((link) => link.isFlushed);
   }
 
@@ -159,24 +177,24 @@ class Outbox {
     this.enqueue(() => this.producer.propose(operation, payload));
   }
 
-  /** @param {Selection} to @param {Payload} payload @param {boolean} volatile */
-  broadcast(to, payload, volatile) {
+  /** @param {Selection} to @param {Payload} payload @param {{ volatile: boolean, isFenced: boolean }} options */
+  broadcast(to, payload, { volatile, isFenced }) {
     if (this.producer.unconfirmedBytes > UNCONFIRMED_BYTES_MAX) {
       throw new Error(
         "moim: 256 MiB of events are waiting for the cluster, so no more can be emitted. See moim status",
       );
     }
     this.enqueue(() => {
-      if (volatile || !this.usesLog)
+      if (volatile || !this.usesLog) {
+        if (isFenced) this.#sendFences();
         return this.#write("all", encodeFrame({ type: "broadcast", to, volatile }, payload));
+      }
       const names = roomBytes(to.rooms) + roomBytes(to.except);
       const bytes = payload.attachments.reduce((sum, one) => sum + one.length, names + Buffer.byteLength(payload.json));
-      if (bytes <= OPERATION_BYTES_MAX) return this.producer.propose({ type: "broadcast", to }, payload);
+      if (bytes <= OPERATION_BYTES_MAX) return this.producer.propose({ type: "broadcast", to }, payload, isFenced);
       // The log gets an empty placeholder, so that a client which misses the event does not count as recovered.
-      this.producer.propose({
-        type: "broadcast",
-        to: names <= OPERATION_BYTES_MAX ? to : { ...to, rooms: [], except: [] },
-      });
+      const placeholderTo = names <= OPERATION_BYTES_MAX ? to : { ...to, rooms: [], except: [] };
+      this.producer.propose({ type: "broadcast", to: placeholderTo }, undefined, isFenced);
       this.#write("all", encodeFrame({ type: "broadcast", to, offset: true }, payload));
       return within(Promise.all(this.#request("all", { type: "sync" })), REQUEST_TIMEOUT_MS);
     });
@@ -224,6 +242,8 @@ class Outbox {
    */
   changeRooms(to, rooms, join) {
     const call = ++this.#calls;
+    // With the log, this call holds back the acks of probes. Two workers' fences could then wait for each other.
+    if (this.needsFence && !this.usesLog) this.fence();
     this.enqueue(() => {
       const changes = this.#request("all", { type: "change_rooms", to, rooms, join, call, epochs: true }).map(
         async (response) => {
@@ -238,6 +258,7 @@ class Outbox {
 
   /** @param {Selection} to @param {boolean} close */
   disconnectSockets(to, close) {
+    if (this.needsFence) this.fence();
     this.send("all", { type: "disconnect_sockets", to, close, call: ++this.#calls });
   }
 
@@ -261,6 +282,10 @@ class Outbox {
   #proposeRooms({ sid, generation }, rooms, join) {
     const batches = roomBytes(rooms) <= OPERATION_BYTES_MAX ? [rooms] : rooms.map((room) => [room]);
     for (const rooms of batches) this.producer.propose({ type: "rooms", sid, generation, rooms, join });
+  }
+
+  #sendFences() {
+    for (const link of this.#cluster.links) link.sendFence("messages");
   }
 
   /** @param {Target} target */

@@ -19,6 +19,8 @@ class Producer {
   #frames = new Map();
   #sent = 0;
   #bytesInFlight = 0;
+  /** The last operation that needs a fence. */
+  #lastFenced = 0;
   /** The first unconfirmed number at the last heartbeat, or 0. */
   #awaited = 0;
   /** @type {Link | undefined} */
@@ -38,12 +40,13 @@ class Producer {
   }
 
   /** @param {import("../nodes/frame").Message} operation @param {import("../nodes/frame").Payload} [payload] */
-  propose(operation, payload) {
+  propose(operation, payload, isFenced = false) {
     const frame = encodeFrame(
       { type: "propose", sequence: this.sequence + 1, confirmed: this.confirmed, operation },
       payload,
     );
     this.#frames.set(++this.sequence, frame);
+    if (isFenced) this.#lastFenced = this.sequence;
     this.unconfirmedBytes += frame.length;
     this.#fillWindow();
   }
@@ -70,14 +73,17 @@ class Producer {
     this.#awaited = this.sequence > this.confirmed ? this.confirmed + 1 : 0;
   }
 
-  /** Prefers the leader, which saves a round trip. */
+  /**
+   * Prefers the leader, which saves a round trip. Otherwise all workers prefer the same node, because a fence orders
+   * only the operations that pass through one node.
+   */
   chooseLink() {
     const now = performance.now();
     const rank = (/** @type {Link} */ link) =>
       Math.max(this.#avoidedUntil.get(link) ?? 0, now) - (link.status.leader ? 1 : 0);
     const [link] = this.#cluster.links
       .filter((link) => link.status && !link.isPaused)
-      .sort((a, b) => rank(a) - rank(b));
+      .sort((a, b) => rank(a) - rank(b) || a.node.localeCompare(b.node));
     if (link === this.#link) return;
     this.#link = link;
     this.#sent = this.confirmed;
@@ -102,6 +108,7 @@ class Producer {
       this.#sent < Math.min(this.sequence, this.confirmed + WINDOW_OPERATIONS) &&
       this.#bytesInFlight < WINDOW_BYTES
     ) {
+      if (this.#sent < this.#lastFenced) this.#link.sendFence("proposals");
       const frame = this.#frames.get(++this.#sent);
       this.#bytesInFlight += frame.length;
       this.#link.send(frame);

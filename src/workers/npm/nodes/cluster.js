@@ -206,7 +206,7 @@ class Cluster {
     if (!known?.isPaused) {
       // The oldest link comes first, so that a node's return does not change `bestConnected`.
       this.#links.delete(node);
-      this.#links.set(node, new Link(origin, this.#listener));
+      this.#links.set(node, new Link(node, origin, this.#listener));
     }
     // The worker's own timer decides whether the process stays alive.
     this.#links.get(node).connect(socket.unref(), this.#listener.hello());

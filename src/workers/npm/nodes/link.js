@@ -22,6 +22,7 @@ const { inbox } = require("./inbox");
  *   }[],
  * }} NodeStatus
  */
+/** @typedef {"proposals" | "messages"} Lane */
 /**
  * @typedef {{
  *   onMessage(link: Link, message: Message, payload: Payload): void,
@@ -59,6 +60,8 @@ class Link {
   releasedClients = new Map();
   /** True if the node knows the messages of a move in two phases. */
   knowsCommit = false;
+  /** True if the node can wait for the other workers' changes. */
+  knowsFences = false;
   /** True if another worker can take this node's clients in two phases. */
   hasSuccessor = false;
   isPaused = false;
@@ -69,14 +72,17 @@ class Link {
   #lastWriteBytes = 0;
   #unhandledBytes = 0;
   #barrier = 0;
+  /** The lanes that have a fence among the unsent frames. @type {Set<Lane>} */
+  #fencedLanes = new Set();
   #silence = 0;
   #heartbeatAt = performance.now();
   /** @type {Map<number, (result: any) => void>} */
   #requests = new Map();
   #listener;
 
-  /** @param {string} origin @param {LinkListener} listener */
-  constructor(origin, listener) {
+  /** @param {string} node @param {string} origin @param {LinkListener} listener */
+  constructor(node, origin, listener) {
+    this.node = node;
     this.origin = origin;
     this.#listener = listener;
   }
@@ -118,6 +124,17 @@ class Link {
   }
 
   /**
+   * Makes the node handle later frames after the changes that other workers have made so far. Frames that are written
+   * together share one fence.
+   * @param {Lane} lane
+   */
+  sendFence(lane) {
+    if (!this.knowsFences || this.#fencedLanes.has(lane)) return;
+    this.#fencedLanes.add(lane);
+    this.send(encodeFrame({ type: "barrier", sequence: 0, fence: lane }));
+  }
+
+  /**
    * Resolves to the response, or to undefined if the link is closed first.
    * @param {number} id
    * @returns {Promise<any>}
@@ -141,6 +158,7 @@ class Link {
     this.#lastWriteBytes = this.#bytes;
     this.#frames = [];
     this.#bytes = 0;
+    this.#fencedLanes.clear();
   }
 
   /** Confirms a pause. Later frames wait for the node's next process. @param {number} after */

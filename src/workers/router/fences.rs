@@ -1,0 +1,218 @@
+//! Makes an emit or a query see the *changes*, such as joins, that other workers made before it.
+//!
+//! A worker does not wait for its changes to reach the node. If it then signals another process, that one's emit can
+//! arrive first. The emitting worker therefore puts a *fence* before the emit. This node probes the other workers, whose
+//! acks follow their earlier changes, and *releases* the fence once it has handled those changes. A query waits in the
+//! same way, but holds back no messages.
+//!
+//! Fences are released in the order of their arrival, and events that arrive later do not overtake them. The exception
+//! is a fence that awaits a change behind another fence, which then goes first. If that one also awaits a change, the
+//! order of arrival decides.
+
+use std::{
+    mem,
+    time::{Duration, Instant},
+};
+
+use moim_raft::command::WorkerId;
+use tokio::sync::oneshot;
+
+use super::Router;
+use crate::{
+    limits::log_throttle::LogThrottle,
+    workers::{
+        input_queue::Fence,
+        link::Link,
+        message::{Lane, RequestId},
+        status::WorkerPhase,
+    },
+};
+
+/// The shortest interval between probes for fences. It trades the latency of emits for CPU time: a round of probes costs
+/// about as much as delivering an event, and all fences of an interval share one.
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// With recovery, only the leader gets the fences of most emits, so a round costs less.
+const PROBE_INTERVAL_WITH_RECOVERY: Duration = Duration::from_millis(3);
+/// The timeout of a fence. It bounds the delay that a worker with a blocked event loop causes for all clients.
+const FENCE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The timeout of a query. It must be shorter than the timeout of the admin API's requests to other nodes.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+static TIMEOUT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+
+pub(super) struct Fences {
+    /// Golden scripts replace both timeouts.
+    pub timeout: Duration,
+    pub query_timeout: Duration,
+    /// For each lane, the id of the last fence that a worker has sent.
+    last: [RequestId; Lane::ALL.len()],
+    queries: Vec<(Fence, Query)>,
+}
+
+impl Default for Fences {
+    fn default() -> Self {
+        Self { timeout: FENCE_TIMEOUT, query_timeout: QUERY_TIMEOUT, last: Default::default(), queries: Vec::new() }
+    }
+}
+
+enum Query {
+    Worker { worker: WorkerId, id: RequestId },
+    Operator(oneshot::Sender<()>),
+}
+
+impl Query {
+    fn sender(&self) -> Option<WorkerId> {
+        match self {
+            Self::Worker { worker, .. } => Some(*worker),
+            Self::Operator(_) => None,
+        }
+    }
+}
+
+impl Router {
+    pub(super) fn add_fence(&mut self, worker: WorkerId, lane: Lane) {
+        let fence = self.new_fence(Some(worker));
+        self.fences.last[lane as usize] = fence.id;
+        self.with_link(worker, |link| link.input_mut(lane).push_fence(fence));
+        self.request_probes();
+        self.release_fences();
+    }
+
+    /// Keeps a worker's next event behind the fences that other workers have sent so far.
+    pub(super) fn queue_behind_fences(&mut self, worker: WorkerId, lane: Lane) {
+        let last = self.fences.last[lane as usize];
+        if self.tables.links.get(&worker).is_some_and(|link| link.input(lane).last_fence < last) {
+            let fence = Fence { id: self.tables.next_id(), since: Instant::now(), awaits_workers: false };
+            self.with_link(worker, |link| link.input_mut(lane).push_fence(fence));
+            self.release_fences();
+        }
+    }
+
+    /// Responds to a worker's `sync` once this node has the other workers' earlier changes.
+    pub(super) fn sync_with_other_workers(&mut self, worker: WorkerId, id: RequestId) {
+        self.add_query(Query::Worker { worker, id });
+    }
+
+    /// The receiver completes once this node has all workers' earlier changes.
+    pub fn sync_with_workers(&mut self) -> oneshot::Receiver<()> {
+        let (sender, synced) = oneshot::channel();
+        self.add_query(Query::Operator(sender));
+        synced
+    }
+
+    fn add_query(&mut self, query: Query) {
+        let fence = self.new_fence(query.sender());
+        self.fences.queries.push((fence, query));
+        self.probe_for_fences();
+        self.finish_queries();
+    }
+
+    /// Notifies the task that calls `probe_for_fences` at a limited rate.
+    pub(super) fn request_probes(&self) {
+        if self.tables.links.values().any(|link| link.probes.needs_probe()) {
+            self.needs_probes.notify_one();
+        }
+    }
+
+    pub fn fence_probe_interval(&self) -> Duration {
+        let has_recovery = self.tables.links.values().any(|link| link.hello.recovery_ms.is_some());
+        if has_recovery { PROBE_INTERVAL_WITH_RECOVERY } else { PROBE_INTERVAL }
+    }
+
+    /// Releases all fences and queries that need not wait any longer.
+    pub(super) fn release_fences(&mut self) {
+        for lane in Lane::ALL {
+            while let Some(worker) = self.next_release(lane) {
+                let Some(link) = self.tables.links.get_mut(&worker) else { break };
+                let has_waiting_task = link.is_full_behind_fence() || link.phase == WorkerPhase::Stopping;
+                link.input_mut(lane).pop_fence();
+                self.dispatch_input(worker, lane);
+                if has_waiting_task {
+                    self.changed.notify_waiters();
+                }
+            }
+        }
+        self.finish_queries();
+    }
+
+    /// The worker whose fence is released next, if any is due.
+    fn next_release(&self, lane: Lane) -> Option<WorkerId> {
+        let mut fences = Vec::from_iter(self.blocking_fences(lane));
+        fences.sort_unstable_by_key(|(_, fence)| fence.id);
+        for &(worker, fence) in &fences {
+            if !fence.awaits_workers || self.has_expired(fence, self.fences.timeout) {
+                return Some(worker);
+            }
+            if !self.has_all_acks(fence, self.fences.timeout) {
+                return None;
+            }
+            if self.links_with_changes(Some(worker), lane, fence).next().is_none() {
+                return Some(worker);
+            }
+        }
+        // Each fence awaits a change. One behind a barrier will be handled, but those behind fences form a cycle.
+        let &(oldest, fence) = fences.first()?;
+        let is_fenced = |link: &Link| link.input(lane).blocking_fence().is_some();
+        self.links_with_changes(Some(oldest), lane, fence).all(is_fenced).then_some(oldest)
+    }
+
+    fn finish_queries(&mut self) {
+        for (fence, query) in mem::take(&mut self.fences.queries) {
+            let lane = Lane::Messages;
+            let is_due = self.has_expired(fence, self.fences.query_timeout)
+                || (self.has_all_acks(fence, self.fences.query_timeout)
+                    && self.links_with_changes(query.sender(), lane, fence).next().is_none()
+                    && self.blocking_fences(lane).all(|(_, other)| other.id > fence.id));
+            match query {
+                _ if !is_due => self.fences.queries.push((fence, query)),
+                Query::Worker { worker, id } => self.with_link(worker, |link| link.respond(id, &())),
+                Query::Operator(sender) => _ = sender.send(()),
+            }
+        }
+    }
+
+    /// Returns a fence that awaits the other workers.
+    fn new_fence(&mut self, sender: Option<WorkerId>) -> Fence {
+        let fence = Fence { id: self.tables.next_id(), since: Instant::now(), awaits_workers: true };
+        let others = self.tables.links.values_mut().filter(|link| Some(link.hello.worker) != sender);
+        others.filter(|link| link.accepts_probes()).for_each(|link| link.probes.record_fence(fence.id));
+        fence
+    }
+
+    /// No worker acks a probe during the pause of an upgrade in place.
+    fn has_expired(&self, fence: Fence, timeout: Duration) -> bool {
+        self.is_pausing || fence.since.elapsed() >= timeout
+    }
+
+    /// A worker whose ack is overdue does not count, so that it delays the others only once.
+    fn has_all_acks(&self, fence: Fence, timeout: Duration) -> bool {
+        self.tables.links.values().all(|link| !link.probes.owes_ack_for(fence.id) || link.probes.is_overdue(timeout))
+    }
+
+    fn blocking_fences(&self, lane: Lane) -> impl Iterator<Item = (WorkerId, Fence)> {
+        self.tables.links.iter().filter_map(move |(worker, link)| Some((*worker, link.input(lane).blocking_fence()?)))
+    }
+
+    /// The links that still hold a change which this fence awaits.
+    fn links_with_changes(&self, sender: Option<WorkerId>, lane: Lane, fence: Fence) -> impl Iterator<Item = &Link> {
+        self.tables.links.values().filter(move |link| {
+            Some(link.hello.worker) != sender
+                && link.probes.is_awaited_by(fence.id)
+                && link.input(lane).has_change_before(fence, link.played)
+        })
+    }
+
+    pub(super) fn log_overdue_workers(&self) {
+        let mut overdue = self.tables.links.values().filter(|link| link.probes.is_overdue(self.fences.timeout));
+        if let Some(link) = overdue.next()
+            && TIMEOUT_LOG_THROTTLE.is_due("overdue")
+        {
+            tracing::info!(
+                worker = link.hello.name,
+                "a worker has not responded for {} ms, so other processes' emits no longer wait for its joins and \
+                 leaves. Check whether its event loop is blocked",
+                FENCE_TIMEOUT.as_millis()
+            );
+        }
+    }
+}

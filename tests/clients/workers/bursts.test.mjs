@@ -1,0 +1,71 @@
+// With the default settings, a client that keeps reading gets all that a worker emits at once. One that stops is cut off.
+import test from "node:test";
+import assert from "node:assert/strict";
+import { Proxy } from "../harness/proxy.mjs";
+import { range, withWorkers } from "./support/harness.mjs";
+
+const FIRST_STATE = { count: 160, bytes: 50_000 };
+const MANY_PACKETS = { count: 50_000, bytes: 10 };
+/// This needs a client that is fast in fact, and so a machine that is not busy.
+const MANY_BYTES = { count: 1000, bytes: 100_000 };
+
+async function assertAllPages(client, { count }) {
+  await client.until("all pages, or a disconnect", () => client.events.length === count || client.history.length > 1);
+  assert.deepEqual([client.history, client.values("page")], [["new"], range(count)]);
+  client.socket.close();
+}
+
+test(
+  "a client that reads is not cut off by a burst",
+  withWorkers({ nodes: 1 }, async ({ app, scenario }) => {
+    for (const recovery of [undefined, {}]) {
+      await scenario(`8 MB from the connection handler, ${recovery ? "with" : "without"} recovery`, async () => {
+        await app.start("bursts", { recovery });
+        for (const transport of ["websocket", "websocket", "websocket", "polling"])
+          await assertAllPages(app.client("/", { auth: FIRST_STATE, transports: [transport] }), FIRST_STATE);
+      });
+    }
+
+    await scenario("more than its queue holds", async () => {
+      await app.start("bursts");
+      for (const size of [MANY_PACKETS, ...(process.env.MOIM_TEST_NIGHTLY ? [MANY_BYTES] : [])])
+        await assertAllPages(app.client("/", { auth: size }), size);
+    });
+
+    await scenario("ten users who share a document of 500 kB", async () => {
+      await app.start("bursts");
+      const clients = await Promise.all(range(10).map(() => app.connect()));
+      for (const client of [...clients, ...clients]) client.socket.emit("share", "x".repeat(500_000));
+      for (const client of clients) {
+        await client.until(
+          "all documents, or a disconnect",
+          () => client.events.length === 18 || !client.socket.connected,
+        );
+        assert.deepEqual(client.history, ["new"]);
+      }
+    });
+  }),
+);
+
+test(
+  "a client that stops reading is cut off, and its worker names the setting",
+  withWorkers({ nodes: 1 }, async ({ app, cluster, cleanup, scenario }) => {
+    const proxy = await Proxy.start({ target: cluster.nodes[0].client });
+    cleanup(() => proxy.close());
+    for (const [name, count] of [
+      ["above limits.queue-bytes", 200],
+      ["above the limit for bursts", 600],
+    ]) {
+      await scenario(name, async () => {
+        const worker = await app.start("bursts");
+        const [stalled, other] = [await app.connect("/", { server: proxy }), await app.connect()];
+        proxy.link().holdAfter(10_000);
+        stalled.socket.emit("pages", { count, bytes: 100_000 });
+        await worker.logged("raise limits.queue-bytes");
+        await other.request("ping");
+        assert.deepEqual(other.history, ["new"]);
+        proxy.link().heal();
+      });
+    }
+  }),
+);

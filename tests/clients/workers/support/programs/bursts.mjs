@@ -1,0 +1,16 @@
+// Emits many pages at once: in `connection` if the client's `auth` asks for them, or on request.
+import { createIo, serve } from "../runtime.mjs";
+
+function emitPages(socket, { count, bytes }) {
+  const text = "x".repeat(bytes);
+  for (let page = 0; page < count; page++) socket.emit("page", page, text);
+}
+
+const io = createIo();
+io.on("connection", (socket) => {
+  if (socket.handshake.auth.count) emitPages(socket, socket.handshake.auth);
+  socket.on("pages", (size) => emitPages(socket, size));
+  socket.on("share", (document) => socket.broadcast.emit("document", document.length, document));
+  socket.on("ping", (ack) => ack());
+});
+await serve(io);
