@@ -19,7 +19,7 @@
 //! | `router`, `router_node` | all decisions, behind one lock; what they need from the node |
 //! | `link`, `socket_table`, `stop_log` | a worker's link; sockets and their rooms; how recent stops went |
 //! | `input_queue`, `fence_probes` | a worker's messages that wait; the probes that they wait for |
-//! | `unhandled_events` | how far a worker is behind |
+//! | `unhandled_events`, `worker_clock` | how far a worker is behind; when it has emitted an event |
 //! | `frame`, `message`, `status`, `operator_request` | the protocol; what operators see and request |
 //! | `namespaces`, `program` | which namespaces belong to workers; which application they run |
 
@@ -45,6 +45,7 @@ pub mod status;
 mod stop_log;
 mod unhandled_events;
 mod upgrade;
+mod worker_clock;
 
 use std::{
     mem,

@@ -16,8 +16,17 @@ pub struct Fence {
     /// Comes from the same counter as the ids of probes, so a probe with a greater id was sent after the fence arrived.
     pub id: RequestId,
     pub since: Instant,
+    /// The time of the emit. It is before `since` if the fence was delayed on its way.
+    pub emitted_at: Instant,
     /// False if the fence waits only for earlier fences.
     pub awaits_workers: bool,
+}
+
+impl Fence {
+    pub fn new(id: RequestId) -> Self {
+        let now = Instant::now();
+        Self { id, since: now, emitted_at: now, awaits_workers: false }
+    }
 }
 
 enum Input {

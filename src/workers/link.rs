@@ -20,10 +20,11 @@ use tokio_util::sync::CancellationToken;
 use super::{
     fence_probes::FenceProbes,
     frame::{Payload, encode_frame, to_json},
-    input_queue::InputQueue,
+    input_queue::{Fence, InputQueue},
     message::{Feature, Hello, Lane, NodeMessage, RequestId, WorkerMessage},
     status::WorkerPhase,
     unhandled_events::UnhandledEvents,
+    worker_clock::WorkerClock,
 };
 use crate::client::engineio::handshake_check::HandshakeRefusal;
 
@@ -87,6 +88,11 @@ pub struct Link {
     pub handshakes: HashMap<RequestId, PendingHandshake>,
     #[serde(skip)]
     pub unhandled: UnhandledEvents,
+    /// The sequence number of the last operation that this node has proposed for the worker.
+    #[serde(skip)]
+    pub proposed: u64,
+    #[serde(skip)]
+    pub clock: WorkerClock,
     #[serde(skip)]
     pub probes: FenceProbes,
     #[serde(skip)]
@@ -115,6 +121,8 @@ impl Link {
             checks_handshakes: false,
             handshakes: HashMap::new(),
             unhandled: UnhandledEvents::default(),
+            proposed: 0,
+            clock: WorkerClock::default(),
             probes: FenceProbes::default(),
             output: Vec::new(),
             inputs: Default::default(),
@@ -192,6 +200,13 @@ impl Link {
         self.inputs.iter().any(|input| !input.is_empty())
     }
 
+    /// True if this node has not handled a change that the worker may have made before the fence. A worker may also
+    /// have proposed it through another node.
+    pub fn has_change_before(&self, lane: Lane, fence: Fence) -> bool {
+        let is_elsewhere = matches!(lane, Lane::Proposals) && self.probes.last_change > self.played.max(self.proposed);
+        is_elsewhere || self.input(lane).has_change_before(fence, self.played)
+    }
+
     pub fn is_full_behind_fence(&self) -> bool {
         self.inputs.iter().any(|input| input.bytes > FENCED_BYTES_MAX && input.blocking_fence().is_some())
     }
@@ -207,6 +222,7 @@ impl Link {
 
     pub fn begin_connection(&mut self, welcome: &NodeMessage) {
         let frames_since_pause = self.next_connection_output.take().unwrap_or_default();
+        self.probes.resume();
         self.is_paused = false;
         self.awaited_since = None;
         self.heard_at = Instant::now();

@@ -133,6 +133,7 @@ pub enum WorkerMessage {
         /// True if the worker wants `check_handshake`. Its application can add middleware at any time.
         #[serde(default)]
         checks_handshakes: bool,
+        clock_ms: Option<f64>,
     },
     Propose {
         sequence: u64,
@@ -143,6 +144,8 @@ pub enum WorkerMessage {
         sequence: u64,
         /// Makes this message a fence in that lane. An earlier release would close the link on a new type of message.
         fence: Option<Lane>,
+        /// The worker's clock at the emit that the fence precedes.
+        clock_ms: Option<f64>,
     },
     Ready(Program),
     Cors {
@@ -243,6 +246,12 @@ pub enum WorkerMessage {
     ServerAck {
         worker: WorkerId,
         id: RequestId,
+        /// For a probe: true if only the worker's joins and leaves precede this ack, and another one follows.
+        #[serde(default)]
+        partial: bool,
+        /// For a probe: the sequence number of the worker's last change.
+        #[serde(default)]
+        last_change: u64,
     },
     Stopping {
         id: RequestId,

@@ -1,7 +1,7 @@
 //! Lets a client that keeps reading exceed its queue's limit by [`SeatPolicy::burst_bytes`](super::SeatPolicy).
 //!
-//! A *backlog* lasts until the transport's queue is empty again. Backpressure begins only when it is large, so that a
-//! client on a slow network does not delay the others. A client that has stopped reading causes no backpressure, and is
+//! A *backlog* lasts until the transport's queue is empty again. Backpressure begins only when it is large, and ends
+//! when the client proves slow, so that such a client does not delay the others. A client that has stopped reading is
 //! cut off at the ordinary limit.
 
 use std::time::{Duration, Instant};
@@ -11,17 +11,31 @@ use crate::socketio::service::SEND_QUEUE_PACKETS_MAX;
 
 /// Backpressure begins well below the limit, because a writer may add further packets before it waits.
 const BACKPRESSURE_PACKETS: usize = SEND_QUEUE_PACKETS_MAX / 4;
-/// After this long without reading, a client causes no more backpressure.
-const BACKPRESSURE_STALL_MAX: Duration = Duration::from_secs(1);
-/// After this long without reading, a client must be within its queue's limit.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client is *slow* if it reads less than this in each second of its backlog, after the first.
+const FAST_BYTES_PER_SECOND: usize = 4 << 20;
+/// After this long without progress, a client must be within its queue's limit. The kernel takes data in steps of up to
+/// a megabyte, so a client on a slow network shows none for seconds.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Backlog {
-    /// The packets written since the queue was last empty.
+    since: Instant,
+    /// The packets written since then.
     packets: usize,
+    read_bytes: usize,
+    last_read_at: Instant,
     /// The size of the queue when it was last seen.
     bytes: usize,
-    last_read_at: Instant,
+}
+
+pub(crate) struct SlowBacklog {
+    pub bytes: usize,
+    pub is_stalled: bool,
+}
+
+impl Backlog {
+    fn is_slow(&self) -> bool {
+        self.read_bytes < FAST_BYTES_PER_SECOND.saturating_mul(self.since.elapsed().as_secs() as usize)
+    }
 }
 
 impl Seat {
@@ -44,24 +58,24 @@ impl Seat {
         let Some(backlog) = &mut live.backlog else { return SeatWriteOutcome::Unchanged };
         backlog.packets += 1;
         backlog.bytes = live.sink.transport().queued_bytes();
-        if backlog.last_read_at.elapsed() > BACKPRESSURE_STALL_MAX {
+        if backlog.is_slow() {
             return SeatWriteOutcome::Unchanged;
         }
         self.burst_outcome(backlog.bytes, backlog.packets)
     }
 
-    /// Cuts off a client that has stopped reading while its queue exceeds the limit. Call this periodically.
-    pub(crate) fn cut_if_stalled(&self) {
-        let mut stage = self.stage.lock();
-        let SeatStage::Live(live) = &mut *stage else { return };
+    /// Returns the backlog of a slow client that exceeds its queue's limit. Call this periodically.
+    pub(crate) fn slow_backlog(&self) -> Option<SlowBacklog> {
+        let SeatStage::Live(live) = &mut *self.stage.lock() else { return None };
         live.update_backlog();
-        let is_stalled = |backlog: &Backlog| {
-            backlog.bytes > self.bounds.queue_bytes_max && backlog.last_read_at.elapsed() > STALL_TIMEOUT
-        };
-        if live.backlog.as_deref().is_some_and(is_stalled) {
-            self.cut_slow_client("it has stopped reading, and its queue exceeds limits.queue-bytes");
-            self.mark_gone(stage);
-        }
+        let backlog = live.backlog.as_deref().filter(|backlog| backlog.bytes > self.bounds.queue_bytes_max)?;
+        let is_stalled = backlog.last_read_at.elapsed() > STALL_TIMEOUT;
+        (is_stalled || backlog.is_slow()).then_some(SlowBacklog { bytes: backlog.bytes, is_stalled })
+    }
+
+    pub(crate) fn evict_as_slow(&self, why: &str) {
+        self.cut_slow_client(why);
+        self.vacate();
     }
 }
 
@@ -71,9 +85,14 @@ impl LiveSeatSocket {
         let bytes = self.sink.transport().queued_bytes();
         match &mut self.backlog {
             _ if bytes == 0 => self.backlog = None,
-            None => self.backlog = Some(Box::new(Backlog { packets: 0, bytes, last_read_at: Instant::now() })),
+            None => {
+                let now = Instant::now();
+                self.backlog =
+                    Some(Box::new(Backlog { since: now, packets: 0, read_bytes: 0, last_read_at: now, bytes }));
+            }
             Some(backlog) => {
                 if bytes < backlog.bytes {
+                    backlog.read_bytes += backlog.bytes - bytes;
                     backlog.last_read_at = Instant::now();
                 }
                 backlog.bytes = bytes;

@@ -82,11 +82,8 @@ function workerFigures() {
     );
   }
   const { namespaces, next, unreachable } = census.response ?? {};
-  const suffix = next
-    ? ` in the first ${namespaces.length} namespaces`
-    : unreachable?.length
-      ? " on responding nodes"
-      : "";
+  const scope = next ? ` in the first ${namespaces.length} namespaces` : "";
+  const suffix = scope + (unreachable?.length ? " on responding nodes" : "");
   const figure = (field, noun) => {
     const total = namespaces?.reduce((sum, row) => sum + row[field], 0);
     return [total === undefined ? unknown : formatNumber(total), `${noun}${total === 1 ? "" : "s"}${suffix}`];

@@ -246,9 +246,11 @@ class Worker {
     };
   }
 
-  /** The ack follows all output so far, including changes of `socket.data`. @param {Link} link @param {number} id */
+  /** @param {Link} link @param {number} id */
   #ackProbe(link, id) {
-    this.queries.afterReads(() => this.outbox.send(link, { type: "server_ack", worker: this.id, id }, { json: "[]" }));
+    this.queries.afterReads(() =>
+      this.outbox.ackProbe(link, { type: "server_ack", worker: this.id, id }, this.hasRecovery),
+    );
   }
 
   /** @param {Client} client @param {Message} message @param {string} state */

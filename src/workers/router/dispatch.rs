@@ -28,16 +28,27 @@ impl Router {
             Heartbeat { .. } | Cors { .. } | HandshakeChecked { .. } | FetchSockets { immediate: true, .. } => {
                 return self.dispatch(worker, message, payload);
             }
-            ServerAck { worker: sender, id } if sender == worker => return self.receive_probe_ack(worker, id),
-            Barrier { fence: Some(lane), .. } => return self.add_fence(worker, lane),
+            ServerAck { worker: sender, id, partial, last_change } if sender == worker => {
+                return self.receive_probe_ack(worker, id, partial, last_change);
+            }
+            Barrier { fence: Some(lane), clock_ms, .. } => return self.add_fence(worker, lane, clock_ms),
             Propose { .. } => Lane::Proposals,
             _ => Lane::Messages,
         };
         if message.is_event() {
             self.queue_behind_fences(worker, lane);
         }
+        // With recovery, all of the worker's later output waits for this call.
+        if matches!(message, ChangeRooms { .. }) && self.has_recovery() {
+            self.probe_for_fences();
+        }
+        let is_pause = matches!(message, Paused);
         self.with_link(worker, |link| link.push_input(lane, message, payload));
         self.dispatch_input(worker, lane);
+        if is_pause {
+            self.with_link(worker, |link| link.probes.pause());
+            self.release_fences();
+        }
     }
 
     /// Handles a worker's queued messages, up to a fence, or a barrier that this node has not reached.
@@ -52,9 +63,12 @@ impl Router {
         let encode_payload =
             |offset: Option<String>| EncodedEvent::broadcast(&payload.json, &payload.attachments, offset.as_deref());
         match message {
-            Heartbeat { checks_handshakes } => {
-                self.with_link(worker, |link| link.checks_handshakes = checks_handshakes)
-            }
+            Heartbeat { checks_handshakes, clock_ms } => self.with_link(worker, |link| {
+                link.checks_handshakes = checks_handshakes;
+                if let Some(reading) = clock_ms {
+                    link.clock.convert(reading, Instant::now());
+                }
+            }),
             Propose { sequence, confirmed, operation } => self.propose(worker, sequence, confirmed, operation, payload),
             // A barrier has done its job by the time it leaves the queue.
             Barrier { .. } => {}
@@ -133,7 +147,7 @@ impl Router {
                 self.disconnect_selected(Call { worker, number: call }, &to, close)
             }
             ServerEvent { ns, id, calls, serial } => self.relay_server_event(worker, &ns, id, calls, serial, &payload),
-            ServerAck { worker: sender, id } => self.relay_server_ack(worker, sender, id, &payload),
+            ServerAck { worker: sender, id, .. } => self.relay_server_ack(worker, sender, id, &payload),
 
             Stopping { id } => {
                 self.begin_stop(worker);

@@ -1,18 +1,14 @@
 //! Makes an emit or a query see the *changes*, such as joins, that other workers made before it.
 //!
 //! A worker does not wait for its changes to reach the node. If it then signals another process, that one's emit can
-//! arrive first. The emitting worker therefore puts a *fence* before the emit. This node probes the other workers, whose
-//! acks follow their earlier changes, and *releases* the fence once it has handled those changes. A query waits in the
-//! same way, but holds back no messages.
+//! arrive first. The emitting worker therefore puts a *fence* before the emit. This node probes the other workers,
+//! whose acks follow their earlier changes, and *releases* the fence once it has handled those changes. A query waits
+//! in the same way, but holds back no messages.
 //!
-//! Fences are released in the order of their arrival, and events that arrive later do not overtake them. The exception
-//! is a fence that awaits a change behind another fence, which then goes first. If that one also awaits a change, the
-//! order of arrival decides.
+//! Fences are released oldest first, and events that arrive later do not overtake them. The exception is a fence that
+//! awaits a change behind another fence, which then goes first. If two fences await each other, the older one does.
 
-use std::{
-    mem,
-    time::{Duration, Instant},
-};
+use std::{mem, time::Duration};
 
 use moim_raft::command::WorkerId;
 use tokio::sync::oneshot;
@@ -28,8 +24,8 @@ use crate::{
     },
 };
 
-/// The shortest interval between probes for fences. It trades the latency of emits for CPU time: a round of probes costs
-/// about as much as delivering an event, and all fences of an interval share one.
+/// The shortest interval between probes for fences. It trades the latency of emits for CPU time: a round of probes
+/// costs about as much as delivering an event, and all fences of an interval share one.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// With recovery, only the leader gets the fences of most emits, so a round costs less.
 const PROBE_INTERVAL_WITH_RECOVERY: Duration = Duration::from_millis(3);
@@ -70,10 +66,15 @@ impl Query {
 }
 
 impl Router {
-    pub(super) fn add_fence(&mut self, worker: WorkerId, lane: Lane) {
-        let fence = self.new_fence(Some(worker));
+    pub(super) fn add_fence(&mut self, worker: WorkerId, lane: Lane, clock_ms: Option<f64>) {
+        let mut fence = self.new_fence(Some(worker));
         self.fences.last[lane as usize] = fence.id;
-        self.with_link(worker, |link| link.input_mut(lane).push_fence(fence));
+        self.with_link(worker, |link| {
+            if let Some(reading) = clock_ms {
+                fence.emitted_at = link.clock.convert(reading, fence.since);
+            }
+            link.input_mut(lane).push_fence(fence);
+        });
         self.request_probes();
         self.release_fences();
     }
@@ -82,7 +83,7 @@ impl Router {
     pub(super) fn queue_behind_fences(&mut self, worker: WorkerId, lane: Lane) {
         let last = self.fences.last[lane as usize];
         if self.tables.links.get(&worker).is_some_and(|link| link.input(lane).last_fence < last) {
-            let fence = Fence { id: self.tables.next_id(), since: Instant::now(), awaits_workers: false };
+            let fence = Fence::new(self.tables.next_id());
             self.with_link(worker, |link| link.input_mut(lane).push_fence(fence));
             self.release_fences();
         }
@@ -115,14 +116,18 @@ impl Router {
     }
 
     pub fn fence_probe_interval(&self) -> Duration {
-        let has_recovery = self.tables.links.values().any(|link| link.hello.recovery_ms.is_some());
-        if has_recovery { PROBE_INTERVAL_WITH_RECOVERY } else { PROBE_INTERVAL }
+        if self.has_recovery() { PROBE_INTERVAL_WITH_RECOVERY } else { PROBE_INTERVAL }
+    }
+
+    pub(super) fn has_recovery(&self) -> bool {
+        self.tables.links.values().any(|link| link.hello.recovery_ms.is_some())
     }
 
     /// Releases all fences and queries that need not wait any longer.
     pub(super) fn release_fences(&mut self) {
         for lane in Lane::ALL {
-            while let Some(worker) = self.next_release(lane) {
+            while let Some((worker, fence)) = self.next_release(lane) {
+                self.log_late_worker(Some(worker), lane, fence);
                 let Some(link) = self.tables.links.get_mut(&worker) else { break };
                 let has_waiting_task = link.is_full_behind_fence() || link.phase == WorkerPhase::Stopping;
                 link.input_mut(lane).pop_fence();
@@ -135,36 +140,41 @@ impl Router {
         self.finish_queries();
     }
 
-    /// The worker whose fence is released next, if any is due.
-    fn next_release(&self, lane: Lane) -> Option<WorkerId> {
+    /// The fence that is released next, if any is due, and its worker.
+    fn next_release(&self, lane: Lane) -> Option<(WorkerId, Fence)> {
         let mut fences = Vec::from_iter(self.blocking_fences(lane));
-        fences.sort_unstable_by_key(|(_, fence)| fence.id);
+        fences.sort_unstable_by_key(|(_, fence)| (fence.emitted_at, fence.id));
+        let timeout = self.fences.timeout;
         for &(worker, fence) in &fences {
-            if !fence.awaits_workers || self.has_expired(fence, self.fences.timeout) {
-                return Some(worker);
+            if !fence.awaits_workers || fence.since.elapsed() >= timeout {
+                return Some((worker, fence));
             }
-            if !self.has_all_acks(fence, self.fences.timeout) {
+            if self.responsive_links(timeout).any(|link| link.probes.owes_ack_for(fence.id)) {
                 return None;
             }
             if self.links_with_changes(Some(worker), lane, fence).next().is_none() {
-                return Some(worker);
+                return Some((worker, fence));
             }
         }
-        // Each fence awaits a change. One behind a barrier will be handled, but those behind fences form a cycle.
-        let &(oldest, fence) = fences.first()?;
+        // Each fence awaits a change. A change behind a later fence was made after the oldest emit.
+        let &(worker, oldest) = fences.first()?;
         let is_fenced = |link: &Link| link.input(lane).blocking_fence().is_some();
-        self.links_with_changes(Some(oldest), lane, fence).all(is_fenced).then_some(oldest)
+        self.links_with_changes(Some(worker), lane, oldest).all(is_fenced).then_some((worker, oldest))
     }
 
     fn finish_queries(&mut self) {
         for (fence, query) in mem::take(&mut self.fences.queries) {
-            let lane = Lane::Messages;
-            let is_due = self.has_expired(fence, self.fences.query_timeout)
-                || (self.has_all_acks(fence, self.fences.query_timeout)
+            let (lane, timeout) = (Lane::Messages, self.fences.query_timeout);
+            let is_due = fence.since.elapsed() >= timeout
+                || (self.responsive_links(timeout).all(|link| !link.probes.owes_full_ack_for(fence.id))
                     && self.links_with_changes(query.sender(), lane, fence).next().is_none()
                     && self.blocking_fences(lane).all(|(_, other)| other.id > fence.id));
+            if !is_due {
+                self.fences.queries.push((fence, query));
+                continue;
+            }
+            self.log_late_worker(query.sender(), lane, fence);
             match query {
-                _ if !is_due => self.fences.queries.push((fence, query)),
                 Query::Worker { worker, id } => self.with_link(worker, |link| link.respond(id, &())),
                 Query::Operator(sender) => _ = sender.send(()),
             }
@@ -173,20 +183,15 @@ impl Router {
 
     /// Returns a fence that awaits the other workers.
     fn new_fence(&mut self, sender: Option<WorkerId>) -> Fence {
-        let fence = Fence { id: self.tables.next_id(), since: Instant::now(), awaits_workers: true };
+        let fence = Fence { awaits_workers: true, ..Fence::new(self.tables.next_id()) };
         let others = self.tables.links.values_mut().filter(|link| Some(link.hello.worker) != sender);
         others.filter(|link| link.accepts_probes()).for_each(|link| link.probes.record_fence(fence.id));
         fence
     }
 
-    /// No worker acks a probe during the pause of an upgrade in place.
-    fn has_expired(&self, fence: Fence, timeout: Duration) -> bool {
-        self.is_pausing || fence.since.elapsed() >= timeout
-    }
-
-    /// A worker whose ack is overdue does not count, so that it delays the others only once.
-    fn has_all_acks(&self, fence: Fence, timeout: Duration) -> bool {
-        self.tables.links.values().all(|link| !link.probes.owes_ack_for(fence.id) || link.probes.is_overdue(timeout))
+    /// Leaves out the workers whose ack is overdue, so that they delay the others only once.
+    fn responsive_links(&self, timeout: Duration) -> impl Iterator<Item = &Link> {
+        self.tables.links.values().filter(move |link| !link.probes.is_overdue(timeout))
     }
 
     fn blocking_fences(&self, lane: Lane) -> impl Iterator<Item = (WorkerId, Fence)> {
@@ -198,20 +203,24 @@ impl Router {
         self.tables.links.values().filter(move |link| {
             Some(link.hello.worker) != sender
                 && link.probes.is_awaited_by(fence.id)
-                && link.input(lane).has_change_before(fence, link.played)
+                && link.has_change_before(lane, fence)
         })
     }
 
-    pub(super) fn log_overdue_workers(&self) {
-        let mut overdue = self.tables.links.values().filter(|link| link.probes.is_overdue(self.fences.timeout));
-        if let Some(link) = overdue.next()
-            && TIMEOUT_LOG_THROTTLE.is_due("overdue")
+    /// Logs a worker whose changes a fence or a query that ends now may miss.
+    fn log_late_worker(&self, sender: Option<WorkerId>, lane: Lane, fence: Fence) {
+        let unacked = self.tables.links.values().filter(|link| link.probes.owes_ack_for(fence.id));
+        let has_expired = fence.since.elapsed() >= self.fences.timeout;
+        let awaited = unacked.chain(self.links_with_changes(sender, lane, fence));
+        let mut late = awaited.filter(|link| has_expired || link.probes.is_overdue(self.fences.timeout));
+        if fence.awaits_workers
+            && let Some(link) = late.next()
+            && TIMEOUT_LOG_THROTTLE.is_due("late")
         {
             tracing::info!(
                 worker = link.hello.name,
-                "a worker has not responded for {} ms, so other processes' emits no longer wait for its joins and \
-                 leaves. Check whether its event loop is blocked",
-                FENCE_TIMEOUT.as_millis()
+                "a worker has not confirmed its joins and leaves in time, so other processes no longer wait for them. \
+                 Check whether its event loop is blocked"
             );
         }
     }

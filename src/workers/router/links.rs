@@ -75,7 +75,6 @@ impl Router {
 
     pub fn pause_links(&mut self) {
         self.is_pausing = true;
-        self.release_fences();
         self.tables.links.values_mut().for_each(Link::pause);
         if !self.tables.links.is_empty() {
             tracing::info!("upgrading in place: waiting for the workers to pause");
@@ -199,7 +198,6 @@ impl Router {
         self.close_links_where("too many messages are queued on its link", Link::is_overloaded);
         self.assign_waiting_clients();
         self.send_probes();
-        self.log_overdue_workers();
         self.release_fences();
         if !self.has_announced_stop && self.node.is_stopping() {
             self.has_announced_stop = true;
@@ -221,7 +219,7 @@ impl Router {
         self.expire_waiting_clients();
         self.report_transport_upgrades();
         self.end_orphaned_sockets();
-        self.cut_stalled_clients();
+        self.cut_slow_clients();
     }
 
     pub(super) fn send_status(&mut self) {

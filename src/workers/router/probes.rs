@@ -46,10 +46,11 @@ impl Router {
         id
     }
 
-    pub(super) fn receive_probe_ack(&mut self, worker: WorkerId, id: RequestId) {
+    pub(super) fn receive_probe_ack(&mut self, worker: WorkerId, id: RequestId, is_partial: bool, last_change: u64) {
         self.with_link(worker, |link| {
             link.unhandled.record_response(id);
-            link.probes.record_ack(id);
+            link.probes.last_change = last_change;
+            link.probes.record_ack(id, is_partial);
         });
         self.release_fences();
         self.request_probes();

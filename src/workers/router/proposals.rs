@@ -28,6 +28,7 @@ impl Router {
         let Some(operation) = valid else {
             return self.close_link(worker, "it has proposed an invalid operation");
         };
+        self.with_link(worker, |link| link.proposed = sequence);
         let command = WorkerCommand { worker, sequence, confirmed, operation };
         self.node.propose(Command::Worker(Box::new(command)));
     }

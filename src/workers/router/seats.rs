@@ -17,6 +17,8 @@ const SEAT_POLICY: SeatPolicy = SeatPolicy {
     // events are therefore rare, yet frequent enough that skipped broadcasts use little of `replay.limit`.
     skipped_broadcasts_max: 256,
 };
+/// The total that a node queues for slow clients which exceed their queue's limit.
+const SLOW_BACKLOGS_BYTES_MAX: usize = 128 << 20;
 
 impl Router {
     pub fn seat_of(&self, id: SocketId) -> Option<&Arc<Seat>> {
@@ -50,9 +52,20 @@ impl Router {
         Some(Arc::new(seat))
     }
 
-    pub(super) fn cut_stalled_clients(&self) {
-        for seat in self.tables.sockets.accepted().filter_map(|(_, socket)| socket.seat.as_ref()) {
-            seat.cut_if_stalled();
+    /// Cuts off the clients that have stopped reading, and then those with the largest backlogs, as far as necessary.
+    pub(super) fn cut_slow_clients(&self) {
+        let seats = self.tables.sockets.accepted().filter_map(|(_, socket)| socket.seat.as_ref());
+        let mut slow = Vec::from_iter(seats.filter_map(|seat| Some((seat, seat.slow_backlog()?))));
+        slow.sort_unstable_by_key(|(_, backlog)| backlog.bytes);
+        let mut kept_bytes = 0;
+        for (seat, backlog) in slow {
+            if backlog.is_stalled {
+                seat.evict_as_slow("it has stopped reading, and its queue exceeds limits.queue-bytes");
+            } else if kept_bytes + backlog.bytes > SLOW_BACKLOGS_BYTES_MAX {
+                seat.evict_as_slow("too many clients exceed limits.queue-bytes");
+            } else {
+                kept_bytes += backlog.bytes;
+            }
         }
     }
 

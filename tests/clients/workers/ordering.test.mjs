@@ -15,8 +15,10 @@ const MODES = [
 const call = async ({ url }, ...action) => (await fetch(url, { method: "POST", body: JSON.stringify(action) })).json();
 
 /// The nodes stop waiting for a process that the machine has stalled, and the order is then not promised.
+const isStalled = (cluster) => cluster.nodes.some((node) => node.log().includes("no longer wait"));
+
 function assertUnlessStalled(t, cluster, actual, expected) {
-  if (cluster.nodes.some((node) => node.log().includes("no longer wait"))) t.diagnostic("a worker was stalled");
+  if (isStalled(cluster)) t.diagnostic("a worker was stalled");
   else assert.deepEqual(actual, expected);
 }
 
@@ -77,6 +79,27 @@ for (const [mode, recovery] of MODES) {
         });
       }
 
+      await step("for socketsJoin, while both workers call it", async (t) => {
+        client.events = [];
+        const rooms = range(4).map((n) => `invited ${n}`);
+        await Promise.all(
+          rooms.map(async (room) => {
+            await call(owner, "invite", "nobody", "nothing");
+            await call(owner, "join", client.id, room);
+            await call(peer, "invite", room, `after ${room}`);
+          }),
+        );
+        await client.until("all invitations", () => client.events.length === rooms.length || isStalled(cluster));
+        await call(owner, "leave", client.id, rooms[0]);
+        await call(peer, "invite", rooms[0], "after a leave");
+        await call(peer, "emit", client.id, "end");
+        await client.until("the end", () => client.values("report").includes("end"));
+        assertUnlessStalled(t, cluster, client.values("report").sort(), [
+          ...rooms.map((room) => `after ${room}`),
+          "end",
+        ]);
+      });
+
       await step("for the admin API", async (t) => {
         await call(owner, "join", client.id, "listed");
         assertUnlessStalled(t, cluster, (await http(node.admin, "/v1/rooms/listed")).json.sockets, 1);
@@ -86,12 +109,19 @@ for (const [mode, recovery] of MODES) {
         assert.equal(await call(peer, "fetchAndClear", "everybody"), 1);
       });
 
+      await step("a worker's joins and leaves stay in order with its own calls and emits", async () => {
+        client.events = [];
+        await call(owner, "emitAroundChanges", client.id);
+        await client.until("the end", () => client.values("report").includes("end"));
+        assert.deepEqual(client.values("report"), ["before the leave", "end"]);
+      });
+
       await step("a frozen worker holds up neither emits nor queries", async () => {
         owner.child.kill("SIGSTOP");
         await call(peer, "emit", client.id, "past the frozen worker");
         await client.until("the event", () => client.values("report").includes("past the frozen worker"));
         assert.equal((await call(peer, "fetch", client.id)).length, 1);
-        await node.logged(/no longer wait for its joins/);
+        await node.logged(/no longer wait/);
         assert.deepEqual(client.history, ["new"]);
       });
     }),

@@ -142,7 +142,7 @@ class Binding {
     // With recovery, the client learns its pid only when the log has the rooms and the data that the middleware gave
     // it.
     if (!worker.hasRecovery) accept();
-    else if (origin.session) worker.outbox.propose({ type: "open" }, { json: origin.session });
+    else if (origin.session) worker.outbox.openSession(origin.session);
     origin.session = origin.recovered = undefined;
     this.phase = "connected";
     worker.outbox.recordRoomChange();

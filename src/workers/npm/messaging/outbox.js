@@ -2,7 +2,7 @@
 // `a.join(room); io.to(room).emit(…)` has to work whichever nodes hold the sockets.
 //
 // A message for a node waits there for the worker's earlier operations in the log. A step that needs the nodes'
-// responses blocks all later ones.
+// responses blocks all later ones, except for the joins and leaves that cannot affect them.
 //
 // Another worker may have joined a room and then signalled this process, faster than its join reaches the node. A
 // message that selects sockets therefore follows a *fence*, at which the node waits for the other workers' changes.
@@ -11,6 +11,7 @@
 const { StepQueue } = require("../common/step_queue");
 const { until, within } = require("../common/wait");
 const { encodeFrame } = require("../nodes/frame");
+const { HeldRooms } = require("./held_rooms");
 const { Producer } = require("./producer");
 const { Removals } = require("./removals");
 
@@ -48,6 +49,9 @@ class Outbox {
   /** Sockets whose data may have changed. It is saved before the next output. @type {Set<{ saveData(): void }>} */
   #dirty = new Set();
   #steps = new StepQueue();
+  #heldRooms = new HeldRooms();
+  /** Number of joins and leaves that wait in the queue of steps, because they concern a held room. */
+  #waitingRoomChanges = 0;
   #isExiting = false;
   #isRepeated = false;
   #lastId = 0;
@@ -76,18 +80,19 @@ class Outbox {
   /**
    * Runs a step after the earlier ones. If it returns a promise, later ones wait for that.
    * @param {() => Promise<unknown> | void} step
+   * @param {Selection} [to] The sockets that the step selects.
    */
-  enqueue(step) {
+  enqueue(step, to) {
     this.#saveData();
     const runsAtOnce = !this.#steps.isBlocked;
-    this.#steps.run(step);
+    this.#steps.run(to && this.usesLog ? this.#heldRooms.holdFor([...to.rooms, ...to.except], step) : step);
     if (runsAtOnce && this.#isExiting) this.flushLinks();
   }
 
   /** @param {Target} link @param {Message} message @param {Payload} [payload] */
   send(link, message, payload) {
     const frame = encodeFrame(message, payload);
-    this.enqueue(() => this.#write(link, frame));
+    this.enqueue(() => this.#write(link, frame), message.to);
   }
 
   /**
@@ -97,16 +102,18 @@ class Outbox {
    */
   request(link, message, payload) {
     return new Promise((resolve) =>
-      this.enqueue(() =>
-        resolve(
-          Promise.all(this.#request(link, message, payload)).then((all) => all.filter((one) => one !== undefined)),
-        ),
+      this.enqueue(
+        () =>
+          resolve(
+            Promise.all(this.#request(link, message, payload)).then((all) => all.filter((one) => one !== undefined)),
+          ),
+        message.to,
       ),
     );
   }
 
   /**
-   * A direct reaction to a client's event follows no signal, and is too common to pay for a fence. It needs one only
+   * A direct reaction to a client's event is too common to pay for a fence, and rarely follows a signal. It needs one
    * after a join: of two sockets that join at once and announce it, one must hear of the other.
    */
   get needsFence() {
@@ -115,7 +122,22 @@ class Outbox {
 
   /** Makes the nodes handle later messages after the changes that other workers have made so far. */
   fence() {
-    this.enqueue(() => this.#sendFences());
+    const now = performance.now();
+    this.enqueue(() => this.#sendFences(now));
+  }
+
+  /**
+   * Acks a node's probe after all output so far, including changes of `socket.data`. That output may wait for a call,
+   * and the call for the very fence that the probe serves. A partial ack then confirms the joins and leaves.
+   * @param {Link} link
+   * @param {Message} ack
+   * @param {boolean} hasRecovery True if joins and leaves overtake other output.
+   */
+  ackProbe(link, ack, hasRecovery) {
+    const send = (/** @type {boolean} */ partial) =>
+      this.sendNow(link, { ...ack, partial, last_change: this.producer.lastChange }, { json: "[]" });
+    if (this.#steps.isBlocked && hasRecovery && this.#waitingRoomChanges === 0 && link.knowsFences) send(true);
+    this.enqueue(() => send(false));
   }
 
   /** Records that a socket has connected, joined or left. Returns true for the first such change of this turn. */
@@ -172,9 +194,9 @@ class Outbox {
     return !this.#steps.isBlocked && this.producer.hasSentAll && links.every((link) => link.isFlushed);
   }
 
-  /** @param {Message} operation @param {Payload} [payload] */
-  propose(operation, payload) {
-    this.enqueue(() => this.producer.propose(operation, payload));
+  /** Overtakes waiting output, so that other workers' emits need not wait for that. @param {string} session */
+  openSession(session) {
+    this.producer.propose({ type: "open" }, { json: session });
   }
 
   /** @param {Selection} to @param {Payload} payload @param {{ volatile: boolean, isFenced: boolean }} options */
@@ -184,30 +206,32 @@ class Outbox {
         "moim: 256 MiB of events are waiting for the cluster, so no more can be emitted. See moim status",
       );
     }
+    const fencedAt = isFenced ? performance.now() : undefined;
     this.enqueue(() => {
       if (volatile || !this.usesLog) {
-        if (isFenced) this.#sendFences();
+        if (fencedAt) this.#sendFences(fencedAt);
         return this.#write("all", encodeFrame({ type: "broadcast", to, volatile }, payload));
       }
       const names = roomBytes(to.rooms) + roomBytes(to.except);
       const bytes = payload.attachments.reduce((sum, one) => sum + one.length, names + Buffer.byteLength(payload.json));
-      if (bytes <= OPERATION_BYTES_MAX) return this.producer.propose({ type: "broadcast", to }, payload, isFenced);
+      if (bytes <= OPERATION_BYTES_MAX) return this.producer.propose({ type: "broadcast", to }, payload, fencedAt);
       // The log gets an empty placeholder, so that a client which misses the event does not count as recovered.
       const placeholderTo = names <= OPERATION_BYTES_MAX ? to : { ...to, rooms: [], except: [] };
-      this.producer.propose({ type: "broadcast", to: placeholderTo }, undefined, isFenced);
+      this.producer.propose({ type: "broadcast", to: placeholderTo }, undefined, fencedAt);
       this.#write("all", encodeFrame({ type: "broadcast", to, offset: true }, payload));
       return within(Promise.all(this.#request("all", { type: "sync" })), REQUEST_TIMEOUT_MS);
-    });
+    }, to);
   }
 
   /** An empty text makes the next recovery fail. @param {Epoch} epoch @param {string} data */
   changeSessionData({ sid, generation }, data) {
-    this.propose({ type: "data", sid, generation }, { json: data });
+    this.enqueue(() => this.producer.propose({ type: "data", sid, generation }, { json: data }));
     if (!data) this.#recordRemoval({ sid, generation });
   }
 
   /**
-   * Changes the rooms of a socket that has a session.
+   * Changes the rooms of a socket that has a session. This overtakes waiting output that concerns other rooms, because
+   * other workers' emits wait for it.
    * @param {Link} link
    * @param {Epoch} epoch
    * @param {string[]} rooms
@@ -215,9 +239,25 @@ class Outbox {
    */
   changeSessionRooms(link, epoch, rooms, join) {
     // A node that is being upgraded could not replay the events of a room that was left meanwhile.
+    const isHeld = (/** @type {string} */ room) => this.#heldRooms.has(room) || (!join && link.isPaused);
+    const [held, free] = [rooms.filter(isHeld), rooms.filter((room) => !isHeld(room))];
+    const recordsRemoval = !join && !this.#isRepeated;
+    const propose = (/** @type {string[]} */ names) => {
+      this.#proposeRooms(epoch, names, join);
+      if (recordsRemoval) this.removals.record(epoch);
+    };
+    this.#saveData();
+    if (free.length > 0) propose(free);
+    if (this.#isExiting) this.flushLinks();
+    if (held.length === 0) return;
+    this.#waitingRoomChanges++;
     if (!join) this.enqueue(() => (link.isPaused ? until(() => !link.isPaused, REQUEST_TIMEOUT_MS) : undefined));
-    this.enqueue(() => this.#proposeRooms(epoch, rooms, join));
-    if (!join) this.#recordRemoval(epoch);
+    this.enqueue(
+      this.#heldRooms.holdFor(held, () => {
+        this.#waitingRoomChanges--;
+        propose(held);
+      }),
+    );
   }
 
   /**
@@ -242,8 +282,7 @@ class Outbox {
    */
   changeRooms(to, rooms, join) {
     const call = ++this.#calls;
-    // With the log, this call holds back the acks of probes. Two workers' fences could then wait for each other.
-    if (this.needsFence && !this.usesLog) this.fence();
+    if (this.needsFence) this.fence();
     this.enqueue(() => {
       const changes = this.#request("all", { type: "change_rooms", to, rooms, join, call, epochs: true }).map(
         async (response) => {
@@ -253,7 +292,7 @@ class Outbox {
         },
       );
       return this.usesLog ? within(Promise.all(changes), REQUEST_TIMEOUT_MS) : undefined;
-    });
+    }, to);
   }
 
   /** @param {Selection} to @param {boolean} close */
@@ -284,8 +323,9 @@ class Outbox {
     for (const rooms of batches) this.producer.propose({ type: "rooms", sid, generation, rooms, join });
   }
 
-  #sendFences() {
-    for (const link of this.#cluster.links) link.sendFence("messages");
+  /** @param {number} emittedAt */
+  #sendFences(emittedAt) {
+    for (const link of this.#cluster.links) link.sendFence("messages", emittedAt, this.producer.sequence);
   }
 
   /** @param {Target} target */

@@ -15,12 +15,14 @@ class Producer {
   sequence = 0;
   confirmed = 0;
   unconfirmedBytes = 0;
+  /** The number of the last operation that changes a socket. */
+  lastChange = 0;
   /** @type {Map<number, Buffer>} */
   #frames = new Map();
   #sent = 0;
   #bytesInFlight = 0;
-  /** The last operation that needs a fence. */
-  #lastFenced = 0;
+  /** The time of each unconfirmed emit that needs a fence, by its number. @type {Map<number, number>} */
+  #fences = new Map();
   /** The first unconfirmed number at the last heartbeat, or 0. */
   #awaited = 0;
   /** @type {Link | undefined} */
@@ -39,14 +41,19 @@ class Producer {
     return this.#sent === this.sequence;
   }
 
-  /** @param {import("../nodes/frame").Message} operation @param {import("../nodes/frame").Payload} [payload] */
-  propose(operation, payload, isFenced = false) {
+  /**
+   * @param {import("../nodes/frame").Message} operation
+   * @param {import("../nodes/frame").Payload} [payload]
+   * @param {number} [fencedAt] The time of an emit that needs a fence.
+   */
+  propose(operation, payload, fencedAt) {
     const frame = encodeFrame(
       { type: "propose", sequence: this.sequence + 1, confirmed: this.confirmed, operation },
       payload,
     );
     this.#frames.set(++this.sequence, frame);
-    if (isFenced) this.#lastFenced = this.sequence;
+    if (fencedAt) this.#fences.set(this.sequence, fencedAt);
+    if (operation.type !== "broadcast") this.lastChange = this.sequence;
     this.unconfirmedBytes += frame.length;
     this.#fillWindow();
   }
@@ -56,6 +63,7 @@ class Producer {
     while (this.confirmed < Math.min(sequence, this.sequence)) {
       const { length } = this.#frames.get(++this.confirmed);
       this.#frames.delete(this.confirmed);
+      this.#fences.delete(this.confirmed);
       this.unconfirmedBytes -= length;
       if (this.confirmed <= this.#sent) this.#bytesInFlight -= length;
     }
@@ -108,8 +116,8 @@ class Producer {
       this.#sent < Math.min(this.sequence, this.confirmed + WINDOW_OPERATIONS) &&
       this.#bytesInFlight < WINDOW_BYTES
     ) {
-      if (this.#sent < this.#lastFenced) this.#link.sendFence("proposals");
       const frame = this.#frames.get(++this.#sent);
+      if (this.#fences.has(this.#sent)) this.#link.sendFence("proposals", this.#fences.get(this.#sent));
       this.#bytesInFlight += frame.length;
       this.#link.send(frame);
     }

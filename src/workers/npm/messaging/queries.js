@@ -39,7 +39,10 @@ class Queries {
     const responses = await new Promise((resolve) => {
       const sendInOrder = () => {
         outbox.fence();
-        outbox.enqueue(() => resolve(Promise.all(cluster.links.map((link) => outbox.queryNow(link, message)))));
+        outbox.enqueue(
+          () => resolve(Promise.all(cluster.links.map((link) => outbox.queryNow(link, message)))),
+          message.to,
+        );
       };
       if (!hasPeers || !cluster.links.every((link) => link.knowsFences)) return sendInOrder();
       this.#waiting.add(sendInOrder);

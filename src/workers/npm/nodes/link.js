@@ -45,6 +45,8 @@ const SILENT_HEARTBEATS_MAX = 10;
 const PAUSED_HEARTBEATS_MAX = 30;
 /** Time without a heartbeat after which a node gives this worker up. */
 const WORKER_SILENCE_MS = 20_000;
+/** Emits within this time share a fence. No signal from another process is faster. */
+const SHARED_FENCE_MS = 0.05;
 
 class Link {
   /** @type {import("node:net").Socket | undefined} */
@@ -72,8 +74,8 @@ class Link {
   #lastWriteBytes = 0;
   #unhandledBytes = 0;
   #barrier = 0;
-  /** The lanes that have a fence among the unsent frames. @type {Set<Lane>} */
-  #fencedLanes = new Set();
+  /** The time of each lane's last fence among the unsent frames. @type {Map<Lane, number>} */
+  #unsentFences = new Map();
   #silence = 0;
   #heartbeatAt = performance.now();
   /** @type {Map<number, (result: any) => void>} */
@@ -124,14 +126,14 @@ class Link {
   }
 
   /**
-   * Makes the node handle later frames after the changes that other workers have made so far. Frames that are written
-   * together share one fence.
+   * Makes the node handle later frames after the changes that other workers have made so far.
    * @param {Lane} lane
+   * @param {number} emittedAt
    */
-  sendFence(lane) {
-    if (!this.knowsFences || this.#fencedLanes.has(lane)) return;
-    this.#fencedLanes.add(lane);
-    this.send(encodeFrame({ type: "barrier", sequence: 0, fence: lane }));
+  sendFence(lane, emittedAt, after = 0) {
+    if (!this.knowsFences || emittedAt - this.#unsentFences.get(lane) < SHARED_FENCE_MS) return;
+    this.#unsentFences.set(lane, emittedAt);
+    this.send(encodeFrame({ type: "barrier", sequence: 0, fence: lane, clock_ms: emittedAt }), after);
   }
 
   /**
@@ -158,7 +160,7 @@ class Link {
     this.#lastWriteBytes = this.#bytes;
     this.#frames = [];
     this.#bytes = 0;
-    this.#fencedLanes.clear();
+    this.#unsentFences.clear();
   }
 
   /** Confirms a pause. Later frames wait for the node's next process. @param {number} after */
@@ -175,7 +177,7 @@ class Link {
     if (++this.#silence > (this.isPaused ? PAUSED_HEARTBEATS_MAX : SILENT_HEARTBEATS_MAX))
       this.close("the node stopped sending heartbeats");
     if (this.#bytes + (this.socket?.writableLength ?? 0) > UNSENT_BYTES_MAX) this.close("the node reads too slowly");
-    this.send(encodeFrame(message));
+    this.send(encodeFrame({ ...message, clock_ms: this.#heartbeatAt }));
   }
 
   /** @param {string} why */

@@ -12,6 +12,20 @@ const ACTIONS = {
   emit: (room, value) => void io.to(room).emit("report", value),
   emitWithAck: (room, value) => io.to(room).timeout(60_000).emitWithAck("question", value),
   fetch: async (room) => (await io.in(room).fetchSockets()).map(({ data }) => data.value),
+  invite(room, value) {
+    io.in(room).socketsJoin(value);
+    io.to(value).emit("report", value);
+  },
+  emitAroundChanges(sid) {
+    // With recovery, all later output waits for this call.
+    io.in("door").socketsJoin("hall");
+    io.to("door").emit("report", "before the join");
+    socketOf(sid).join(["door", "window"]);
+    io.to("window").emit("report", "before the leave");
+    socketOf(sid).leave("window");
+    io.to(["window", "hall"]).emit("report", "after the leave");
+    io.to("door").emit("report", "end");
+  },
   fetchAndClear(room) {
     const listed = io.in(room).fetchSockets();
     io.in(room).socketsLeave(room);
