@@ -14,8 +14,8 @@ pub struct FenceProbes {
     /// The last probe that the worker has acked.
     pub last_acked: RequestId,
     in_flight: Option<(RequestId, Instant)>,
-    /// The last probe whose ack was not *partial*. A partial ack follows only the joins and leaves, and so is not enough
-    /// for a query.
+    /// The last probe whose ack was not *partial*. A partial ack follows only the joins and leaves, and so is not
+    /// enough for a query.
     last_fully_acked: RequestId,
     /// The worker's last operation that is a change, as of its last ack.
     pub last_change: u64,
