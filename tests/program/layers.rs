@@ -24,7 +24,8 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ),
     (
         "src/workers",
-        "npm program namespaces status operator_request message frame stop_log socket_table unhandled_events link router_node router socket_handlers connection \
+        "npm program namespaces status operator_request message frame stop_log socket_table unhandled_events \
+         worker_clock fence_probes input_queue link router_node router socket_handlers connection \
          first_request recovery connect upgrade owner",
     ),
     ("src/admin", "common peers export_format rooms users events storage monitoring nodes api_description routes port"),
