@@ -145,7 +145,7 @@ pub struct SeatBounds {
 
 #[derive(Clone, Copy)]
 pub(crate) struct SeatPolicy {
-    /// How far the queue may exceed its limit until the seat is live, and later while the client keeps reading.
+    /// The extra capacity of the queue. It applies until the seat is live, and later while the client keeps reading.
     pub burst_bytes: usize,
     /// How many stored broadcasts may exclude the socket before it is sent a `moim:offset`.
     pub skipped_broadcasts_max: usize,

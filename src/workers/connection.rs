@@ -24,7 +24,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closed connection's last messages may wait at a barrier. The operations that they are waiting for may
 /// have been lost with the worker.
 const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a burst may wait for its clients in total. Their other output on this link waits as long.
+/// The total time that a burst may wait for its clients. All other output on this link waits as long.
 const BACKPRESSURE_BUDGET: Duration = Duration::from_secs(3);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 const LABEL_CHARS_MAX: usize = 128;

@@ -34,7 +34,7 @@ pub const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONGESTED_BYTES: usize = 1 << 20;
 /// The link is closed if more than this is buffered in either direction.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// With this many bytes behind a fence, the connection is not read (backpressure).
+/// The limit of the input behind a fence. Beyond it, the connection is not read (backpressure).
 const FENCED_BYTES_MAX: usize = 2 << 20;
 
 /// Signals from the router to the task that serves a link's connection.

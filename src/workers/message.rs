@@ -246,10 +246,10 @@ pub enum WorkerMessage {
     ServerAck {
         worker: WorkerId,
         id: RequestId,
-        /// For a probe: true if only the worker's joins and leaves precede this ack, and another one follows.
+        /// True if this ack of a probe follows only the worker's joins and leaves. A full ack comes later.
         #[serde(default)]
         partial: bool,
-        /// For a probe: the sequence number of the worker's last change.
+        /// The sequence number of the worker's last change, in the ack of a probe.
         #[serde(default)]
         last_change: u64,
     },

@@ -38,7 +38,7 @@ impl Router {
         if message.is_event() {
             self.queue_behind_fences(worker, lane);
         }
-        // With recovery, all of the worker's later output waits for this call.
+        // The probes go out at once, because with recovery the worker's later output waits for this call.
         if matches!(message, ChangeRooms { .. }) && self.has_recovery() {
             self.probe_for_fences();
         }

@@ -27,7 +27,7 @@ use crate::{
 /// The shortest interval between probes for fences. It trades the latency of emits for CPU time: a round of probes
 /// costs about as much as delivering an event, and all fences of an interval share one.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
-/// With recovery, only the leader gets the fences of most emits, so a round costs less.
+/// The interval with recovery. It is shorter because only the leader gets most fences, so a round costs less.
 const PROBE_INTERVAL_WITH_RECOVERY: Duration = Duration::from_millis(3);
 /// The timeout of a fence. It bounds the delay that a worker with a blocked event loop causes for all clients.
 const FENCE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -40,7 +40,7 @@ pub(super) struct Fences {
     /// Golden scripts replace both timeouts.
     pub timeout: Duration,
     pub query_timeout: Duration,
-    /// For each lane, the id of the last fence that a worker has sent.
+    /// The id of the last fence that a worker has sent, for each lane.
     last: [RequestId; Lane::ALL.len()],
     queries: Vec<(Fence, Query)>,
 }
