@@ -80,6 +80,14 @@ for (const [mode, recovery] of MODES) {
       }
 
       await step("for socketsJoin, while both workers call it", async (t) => {
+        // The node dates a worker's calls by the fastest reading of its clock, so it needs some without the delay.
+        proxy.link().heal();
+        for (const reading of range(20)) {
+          await call(owner, "emit", "everybody", reading);
+          await client.until("the emit", () => client.values("report").includes(reading));
+        }
+        proxy.link().delay(LINK_DELAY_MS);
+
         client.events = [];
         const rooms = range(4).map((n) => `invited ${n}`);
         await Promise.all(
