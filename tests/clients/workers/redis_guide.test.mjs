@@ -156,6 +156,7 @@ test(
       );
       clients.push(await connect("new", ["polling", "websocket"]));
       await clients[4].until("it has upgraded", () => clients[4].socket.io.engine.transport.name === "websocket");
+      await clients[4].received("served by", 1);
       assert.deepEqual(clients.map(isOn("old")), [true, true, true, false, false]);
     });
 
