@@ -32,7 +32,11 @@ mod routes;
 mod storage;
 mod users;
 
-pub(crate) use self::common::forgotten_nodes::ForgottenNode;
+#[cfg(feature = "cli")]
+pub(crate) use self::common::{
+    forgotten_nodes::ForgottenNode,
+    size_limits::{PROFILES_PER_REQUEST_MAX, checked_profile},
+};
 #[doc(hidden)]
 pub use self::{
     api_description::route::Route,

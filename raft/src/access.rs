@@ -9,7 +9,8 @@
 //! | `apply` | the state and [`TokenRights::ALL`] | commands; whose presence and receipts a room receives |
 //! | the player | the token and the played effects | which sockets receive an event |
 //!
-//! `apply` assumes all rights because tokens are not replicated.
+//! `apply` assumes all rights because tokens are not replicated. An operator's restrictions apply on top of this rule:
+//! a mute refuses every write, and a hidden history limits what is read.
 
 use crate::command::Refusal;
 

@@ -15,9 +15,11 @@ mod import_ids;
 pub(crate) mod limit_schedule;
 mod limits;
 mod message_change;
+mod mute;
 mod reply;
 mod room_entry;
 mod socket_change;
+pub(crate) mod token_times;
 mod user_event;
 mod webhook;
 mod worker;
@@ -50,6 +52,8 @@ pub use self::{
     webhook::{EventId, WebhookSubscription},
     worker::{WorkerCommand, WorkerId, WorkerOperation, WorkerSession},
 };
+#[doc(hidden)]
+pub use self::{mute::Mute, token_times::TokenTimes};
 use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
 
@@ -446,6 +450,48 @@ pub enum Command {
         node: NodeId,
         incarnation: Incarnation,
     },
+    /// Makes a user read-only in a room, as an operator, whether or not it is a member. This replaces an earlier
+    /// timed mute.
+    Mute {
+        ns: Namespace,
+        room: Room,
+        user: User,
+        /// Duration of the mute. `None`: until [`Command::Unmute`].
+        for_ms: Option<u64>,
+    },
+    Unmute {
+        ns: Namespace,
+        room: Room,
+        user: User,
+    },
+    /// Ends the mutes whose time is up. The leader proposes it.
+    ExpireMutes,
+    /// Sets the JSON that others see of each user, as an operator. It overrides that of the user's sessions, until
+    /// `None` deletes it.
+    SetProfiles {
+        ns: Namespace,
+        profiles: Vec<(User, Option<String>)>,
+    },
+    /// Like [`Command::Describe`], but does nothing if the stored profile came from a newer token.
+    DescribeFromToken {
+        by: SessionEpoch,
+        info: String,
+        token: TokenTimes,
+        is_recovery: bool,
+    },
+    /// Sets whether those who join a room from now on can read its earlier messages, as an operator.
+    HideHistory {
+        ns: Namespace,
+        room: Room,
+        is_hidden: bool,
+    },
+    /// Like [`Command::SetRoomData`], but fenced: it applies only if the room's data is still `seen`.
+    ChangeRoomData {
+        ns: Namespace,
+        room: Room,
+        seen: Option<String>,
+        data: Option<String>,
+    },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -497,6 +543,7 @@ impl Command {
         use level::*;
         let priority = |level, payload_bytes| CommandProperties { level, lane: CommandLane::Priority, payload_bytes };
         let normal = |level, payload_bytes| CommandProperties { level, lane: CommandLane::Normal, payload_bytes };
+        let json_bytes = |json: &Option<String>| json.as_ref().map_or(0, String::len);
         match self {
             // The cluster.
             Self::Started(_) | Self::Down { .. } | Self::Removed { .. } => priority(BASE, 0),
@@ -524,7 +571,8 @@ impl Command {
             Self::Open { .. } | Self::Resume { .. } => priority(BASE, 0),
             Self::Keep(_) => priority(KEPT_SESSIONS, 0),
             Self::Note { note, .. } => priority(SESSION_NOTES, note.len()),
-            Self::Describe { info, .. } => priority(PROFILES, info.as_ref().map_or(0, String::len)),
+            Self::Describe { info, .. } => priority(PROFILES, json_bytes(info)),
+            Self::DescribeFromToken { info, .. } => priority(OPERATOR_PROFILES, info.len()),
             Self::EnsureProfile(_) => priority(KEPT_PROFILES, 0),
             Self::Lost(sessions) | Self::Expire(sessions) => priority(BASE, sessions.len() * EPOCH_BYTES),
             Self::ProxyDrained(sessions) => priority(DEPLOY_MARKS, sessions.len() * EPOCH_BYTES),
@@ -556,7 +604,14 @@ impl Command {
             Self::SkipWebhookEvent(_) => priority(WEBHOOK_SKIPS, 0),
             Self::Rewritten { message, .. } => normal(REWRITTEN_MESSAGES, message.payload_bytes()),
             Self::PostDirect { message, .. } => normal(POSTED_DIRECT, message.text.len() + message.fields.len()),
-            Self::SetRoomData { data, .. } => normal(ROOM_DATA, data.as_ref().map_or(0, String::len)),
+            Self::SetRoomData { data, .. } => normal(ROOM_DATA, json_bytes(data)),
+            Self::ChangeRoomData { seen, data, .. } => {
+                normal(CONDITIONAL_ROOM_DATA, json_bytes(seen) + json_bytes(data))
+            }
+            Self::SetProfiles { profiles, .. } => normal(
+                OPERATOR_PROFILES,
+                sum_item_bytes(profiles, |(user, info)| user.as_str().len() + json_bytes(info)),
+            ),
 
             // Operators.
             Self::Post { text, fields, .. } => normal(POSTED_MESSAGES, text.len() + fields.len()),
@@ -564,9 +619,11 @@ impl Command {
             Self::Import(rooms) => normal(IMPORTS, sum_item_bytes(rooms, RoomImport::bytes)),
             Self::ImportWithIds(rooms) => normal(IMPORT_IDS, sum_item_bytes(rooms, |room| room.import.bytes())),
             Self::BackfillImportIds(backfill) => normal(IMPORT_IDS, size_of_val(backfill.ids.as_slice())),
-            Self::ImportRecords(import) => normal(RECORD_IMPORTS, import.bytes()),
+            Self::ImportRecords(import) => normal(import.level(), import.bytes()),
             Self::Disconnect { .. } | Self::Unban { .. } => priority(BANS, 0),
             Self::Ban { reason, .. } => priority(BANS, reason.len()),
+            Self::Mute { .. } | Self::Unmute { .. } | Self::ExpireMutes => priority(MUTES, 0),
+            Self::HideHistory { .. } => priority(HIDDEN_HISTORY, 0),
             Self::Grant { .. } | Self::Revoke { .. } => priority(GRANTS, 0),
             Self::DeleteRoom { .. } | Self::DeleteUser { .. } => priority(OPERATOR_DELETIONS, 0),
             Self::DeleteEntries { entries, .. } => priority(OPERATOR_DELETIONS, entries.len() * POSITION_BYTES),

@@ -17,6 +17,7 @@ mod history_samples;
 mod index_samples;
 mod peer_message_samples;
 mod storage_samples;
+mod team_samples;
 mod worker_samples;
 
 use std::{

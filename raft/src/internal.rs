@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use crate::{
     Feeds, NodeId, Result, Store, StoreConfig,
     backup::{ExportSelection, ExportSource, SurvivingNode},
-    command::{EntryHead, ExportRecord, Namespace, Room, User},
+    command::{EntryHead, ExportRecord, MessageChange, Mute, Namespace, Position, Room, Sid, TokenTimes, User},
     raft::Peer,
     resolver,
     state::{Deploy, Node, State},
@@ -26,6 +26,7 @@ pub use crate::{
     },
     disk::identity::owner::{Owner, intended_owner},
     shell::shell_quote,
+    state::room::hidden_history::WHOLE_HISTORY,
     store::open::StoreOptions,
 };
 
@@ -112,6 +113,54 @@ pub fn cached_newest_message(state: &State, ns: &Namespace, room: &Room) -> Opti
 
 pub fn cached_unread_count(state: &State, ns: &Namespace, user: &User, room: &Room) -> usize {
     state.cached_unread_count(ns, user, room)
+}
+
+pub fn mute(state: &State, ns: &Namespace, room: &Room, user: &User) -> Option<Mute> {
+    state.mute(ns, room, user)
+}
+
+pub fn mutes_after(
+    state: &State,
+    ns: &Namespace,
+    room: &Room,
+    after: Option<&User>,
+) -> impl Iterator<Item = (User, Mute)> {
+    state.mutes_after(ns, room, after)
+}
+
+pub fn muted_rooms(state: &State, ns: &Namespace, user: &User, limit: usize) -> Vec<Room> {
+    state.muted_rooms(ns, user, limit)
+}
+
+pub fn history_hidden_since(state: &State, ns: &Namespace, room: &Room) -> Option<Position> {
+    state.history_hidden_since(ns, room)
+}
+
+pub fn history_floor(state: &State, ns: &Namespace, room: &Room, user: &User, sid: &Sid) -> Position {
+    state.history_floor(ns, room, user, sid)
+}
+
+pub fn changed_message(change: &MessageChange) -> Position {
+    change.message_id()
+}
+
+pub fn operator_profile(state: &State, ns: &Namespace, user: &User) -> Option<String> {
+    state.operator_profile(ns, user)
+}
+
+pub fn needs_profile_from_token(
+    state: &State,
+    ns: &Namespace,
+    user: &User,
+    info: &str,
+    token: TokenTimes,
+    is_recovery: bool,
+) -> bool {
+    state.needs_profile_from_token(ns, user, info, token, is_recovery)
+}
+
+pub fn has_level_21_records(source: &ExportSource) -> Result<bool> {
+    source.has_level_21_records()
 }
 
 pub fn is_import_incomplete(state: &State, ns: &Namespace, room: &Room) -> bool {

@@ -46,6 +46,10 @@
 //! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
 //! | trimmed authors | ns, room, slot in a ring | [`crate::state::AuthorDigests`]: who wrote trimmed messages |
 //! | room data | ns, room | [`crate::state::RoomData`] |
+//! | mutes | ns, room, user | [`crate::command::Mute`] |
+//! | user mutes | ns, user, room | finds a user's mutes |
+//! | mute expiries | stamp, ns, room, user | the same four values: finds the mutes that have expired |
+//! | hidden histories | ns, room | position since which the room hides earlier messages from new members |
 //! | room origins | ns, room | the digest and the positions of the records that the room was imported from |
 //! | imports | ns, room | [`crate::state::ImportRecord`] |
 //! | import keys | ns, room, upper bound | a sorted page of the times and digests of imported messages |
@@ -56,6 +60,8 @@
 //! | user conversations | ns, user | the conversations that the user is a member of, in the order of joining |
 //! | blocks | ns, user | [`crate::state::NameSet`]: the users that it has blocked |
 //! | profiles | ns, user | [`crate::state::Profile`] |
+//! | operator profiles | ns, user | the JSON that an operator has set for the user |
+//! | profile versions | ns, user | the position of the profile's last change, and the times of its token |
 //! | rejoin rights | ns, room, sid | marks a session that may rejoin a granted room |
 //! | session rejoins | sid | [`crate::state::NameSet`]: the rooms that the session may rejoin |
 //! | mids | user, mid (since level 8, prefixed with any namespace but `/`) | [`crate::state::MidRecord`] |
@@ -149,6 +155,8 @@ pub enum Table {
     DeletedMemberEvents = 0x38,
     RoomData = 0x39,
     EditRevisions = 0x3a,
+    Mutes = 0x3b,
+    HiddenHistories = 0x3c,
     RoomOrigins = 0x3d,
     Imports = 0x3e,
     ImportKeys = 0x3f,
@@ -161,8 +169,12 @@ pub enum Table {
     PresenceIndex = 0x53,
     UserNamespaces = 0x54,
     PresenceSince = 0x55,
+    OperatorProfiles = 0x56,
+    ProfileVersions = 0x57,
     Bans = 0x60,
     BanExpiries = 0x61,
+    UserMutes = 0x62,
+    MuteExpiries = 0x63,
     Sockets = 0x70,
     SocketRooms = 0x71,
     Audiences = 0x72,
@@ -464,6 +476,19 @@ pub fn ban_row_key(user: &User) -> KeyBytes {
 
 pub fn ban_expiry_key(until: Stamp, user: &User) -> KeyBytes {
     TableKeyBuilder::new(Table::BanExpiries).push_number(until).push_text(user.as_str()).finish()
+}
+
+pub(crate) fn mute_key(ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
+    TableKeyBuilder(per_room_key(Table::Mutes, ns, room)).push_text(user.as_str()).finish()
+}
+
+pub(crate) fn user_mute_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::UserMutes, ns, user)).push_text(room.as_str()).finish()
+}
+
+pub(crate) fn mute_expiry_key(until: Stamp, ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
+    let key = TableKeyBuilder::new(Table::MuteExpiries).push_number(until);
+    key.push_text(ns.as_str()).push_text(room.as_str()).push_text(user.as_str()).finish()
 }
 
 // Socket rooms and broadcasts.

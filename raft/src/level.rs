@@ -213,6 +213,15 @@ features! {
     /// Nodes declare their availability. A voter that leaves or fails trades roles with a spare, and an unreachable
     /// learner is forgotten.
     VOTE_TRANSFER = 20;
+
+    /// Operators make a user read-only in a room.
+    MUTES = 21;
+    /// Operators set profiles. A change of a profile is announced, and an older token cannot undo it.
+    OPERATOR_PROFILES = 21;
+    /// A room can hide earlier messages from new members.
+    HIDDEN_HISTORY = 21;
+    /// A change of a room's data can depend on its current value, and produces an event for the backend.
+    CONDITIONAL_ROOM_DATA = 21;
 }
 
 /// An inclusive range of levels.

@@ -55,7 +55,7 @@ mod name_set;
 pub mod read;
 pub(crate) mod record_import;
 pub mod replay;
-mod room;
+pub(crate) mod room;
 pub(crate) mod session;
 pub(crate) mod user;
 

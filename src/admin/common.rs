@@ -3,6 +3,7 @@
 pub mod caller;
 pub mod canonical_names;
 mod empty_values;
+pub mod entity_tags;
 pub mod forgotten_nodes;
 pub mod handler_schemas;
 pub mod mutation_helpers;

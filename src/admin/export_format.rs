@@ -1,7 +1,8 @@
 //! The file format of `moim export`: JSON Lines with a header, one line per record, and an end marker.
 //!
 //! `src/docs/reference/formats.md` specifies the lines. Every released format version stays readable. Readers reject
-//! unknown types and fields rather than lose data, so any addition requires a new version.
+//! unknown types and fields rather than lose data, so any addition requires a new version. An export has the lowest
+//! version that holds the cluster's data, so that older readers keep working.
 
 mod counts;
 mod fields;
@@ -19,8 +20,13 @@ pub use self::{
     write::{write_end, write_header, write_record},
 };
 
+#[cfg(feature = "cli")]
+pub(crate) use self::write::write_latest_header;
+
 const HEADER_TYPE: &str = "moim-export";
-const FORMAT_VERSION: u64 = 1;
+const FIRST_VERSION: u64 = 1;
+/// Adds mutes, hidden histories and operators' profiles.
+const LATEST_VERSION: u64 = 2;
 
 /// The first line of an export.
 #[derive(Clone, Debug, PartialEq, Eq)]

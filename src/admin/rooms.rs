@@ -1,4 +1,4 @@
-//! Routes for rooms and conversations: their members, data and messages.
+//! Routes for rooms and conversations: their members, data, settings and messages.
 
 pub mod direct_messages;
 pub mod import;
@@ -14,3 +14,4 @@ pub mod record_import;
 pub mod record_import_types;
 pub mod room_data;
 pub mod room_queries;
+pub mod room_settings;

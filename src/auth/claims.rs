@@ -2,10 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use moim_raft::command::User;
+use moim_raft::command::{Stamp, TokenTimes, User};
 use serde_json::Value;
 
-use super::{READ_ONLY_CLAIM, Rights, rights::ClaimedRights, token::TokenRefusal, token_key::ShortKeyFingerprint};
+use super::{
+    READ_ONLY_CLAIM, Rights,
+    rights::ClaimedRights,
+    token::{TokenRefusal, unverified_claims},
+    token_key::ShortKeyFingerprint,
+};
 use crate::json::{self, RawJsonObject};
 
 /// Maximum JSON size of the user data that others may see.
@@ -64,6 +69,33 @@ pub struct Identity {
     pub key: Option<ShortKeyFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
+}
+
+/// Where an [`Identity::info`] came from, which decides whether it replaces the stored one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum InfoSource {
+    /// The client's `auth`, or a new response from the backend.
+    Current,
+    /// A response that the backend gave earlier.
+    Cached,
+    Token(TokenTimes),
+}
+
+impl InfoSource {
+    /// Reads the times of a verified token. A time of issue in the future counts as `now`, or a wrong clock at the
+    /// issuer would keep later tokens from changing the profile.
+    pub fn of_token(token: &str, identity: &Identity, now: Duration) -> Self {
+        let (Some(_), Some(expires)) = (&identity.info, identity.expires) else { return Self::Current };
+        let claims = unverified_claims(token).and_then(|json| serde_json::from_slice::<IssuedAt>(&json).ok());
+        let issued = claims.and_then(|claims| parse_claim_timestamp(&claims.iat));
+        let as_stamp = |time: Duration| time.as_millis().try_into().unwrap_or(Stamp::MAX);
+        Self::Token(TokenTimes { issued: issued.map(|issued| as_stamp(issued.min(now))), expires: as_stamp(expires) })
+    }
+}
+
+#[derive(serde::Deserialize)]
+struct IssuedAt {
+    iat: Value,
 }
 
 /// A token whose signature is valid, although its claims may not be.

@@ -141,6 +141,10 @@ pub fn verify_token_with_signer<'k>(
     signer.map(|key| (claims, key)).ok_or(TokenRefusal::Signature)
 }
 
+pub(super) fn unverified_claims(token: &str) -> Option<Vec<u8>> {
+    BASE64.decode(token.split('.').nth(1)?).ok()
+}
+
 /// Returns `None` if the private half of `key` is not known.
 pub fn create(key: &TokenKey, claims: &serde_json::Value) -> Option<String> {
     let mut header = json!({ "alg": key.algorithm(), "typ": "JWT" });

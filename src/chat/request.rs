@@ -26,7 +26,7 @@ mod dispatch;
 pub(crate) mod event_queue;
 mod queries;
 pub mod read_marks;
-mod store_profile;
+pub(super) mod store_profile;
 mod token_renewal;
 pub(super) mod write_witness;
 
@@ -159,6 +159,7 @@ impl EventWorker {
         let chat = self.chat.clone();
         let budget = self.budget.clone();
         let sid = self.seat.holder.sid.clone();
+        let user = self.seat.user.clone();
         let arrived_at = self.event_began;
         let ticket = Ticket::new(move |outcome| {
             drop(reservation);
@@ -166,7 +167,7 @@ impl EventWorker {
                 Ok(applied) => {
                     chat.metrics.record_if_new_message(applied, arrived_at);
                     message_trace::trace_message_acked(applied, sid.as_str(), arrived_at);
-                    echoed.ack_body(&chat.store, &budget, &ns, &applied.reply)
+                    echoed.ack_body(&chat.store, &budget, &ns, &user, &applied.reply)
                 }
                 Err(_) => Err(STORE_UNAVAILABLE),
             };

@@ -302,7 +302,7 @@ keys! { in_config {
     "backend.secret-file" = "", backend.secret_file as list "FILE,…", Stay, Rule: "Secret from \"moim token secret\" for signing requests to backend.url and webhook.url; reloaded on change. Each file adds a signature";
     "backend.headers-file" = "", backend.headers_file as path_or_none "FILE", Stay, Rule: "Headers sent to backend.url, hook.url and webhook.url, one per line, such as \"Authorization: Bearer TOKEN\"; reloaded on change";
     "webhook.url" = "", webhook.url as text "URL", Stay, NoRule: "URL that receives cluster events, in order and at least once";
-    "webhook.events" = "", webhook.events as list "TYPE,…", Stay, NoRule: "Event types to deliver, such as message,edited,deleted [default: all except session and node events]";
+    "webhook.events" = "", webhook.events as list "TYPE,…", Stay, NoRule: "Event types to deliver, such as message,edited,deleted [default: all except session, node, muted and *_changed events]";
     "webhook.timeout" = "15s", webhook.timeout as duration "TIME", Stay, NoRule: "Timeout for requests to webhook.url";
     "webhook.backlog" = "256MiB", webhook.backlog as bytes "SIZE", Stay, NoRule: "Maximum size of undelivered events; the oldest are dropped first";
     "webhook.headers-file" = "", webhook.headers_file as path_or_none "FILE", Stay, NoRule: "Replaces backend.headers-file for webhook.url";

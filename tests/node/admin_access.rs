@@ -47,7 +47,7 @@ fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
         .contains(&path)
         || path.starts_with("/v1/cluster")
         || path.starts_with("/v1/nodes");
-    let is_chat = ["/v1/rooms", "/v1/users", "/v1/sids", "/v1/direct", "/v1/emit", "/v1/import"]
+    let is_chat = ["/v1/rooms", "/v1/users", "/v1/profiles", "/v1/sids", "/v1/direct", "/v1/emit", "/v1/import"]
         .iter()
         .any(|prefix| path.starts_with(prefix));
     // For the roles that use this flag, an unknown route responds with 404 or 405, not 403.

@@ -69,6 +69,16 @@ impl ExportSource {
         Ok(filter.withheld_messages)
     }
 
+    /// True if the backup has a mute, a hidden history or an operator's profile, which older versions cannot import.
+    pub(crate) fn has_level_21_records(&self) -> Result<bool> {
+        for table in [Table::Mutes, Table::HiddenHistories, Table::OperatorProfiles] {
+            if self.tables.cursor(table as u8)?.next_with_prefix(&[], |_, _| Ok(()))?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn read_memberships(&self, filter: &mut RecordFilter) -> Result<()> {
         self.read_user_table(Table::FormerMembers, |row, spans: MembershipSpans| {
             let left = spans.spans.last().and_then(|last_span| last_span.left).unwrap_or_default();
@@ -96,7 +106,8 @@ impl ExportSource {
         })?;
         self.read_user_table(Table::Profiles, |row, Profile { info, seen }| {
             push(&row, UserItem::Profile { info, seen })
-        })
+        })?;
+        self.read_user_table(Table::OperatorProfiles, |row, info| push(&row, UserItem::OperatorProfile(info)))
     }
 
     /// Reads the bans that were in force when the backup was taken.

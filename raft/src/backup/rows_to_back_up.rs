@@ -74,12 +74,14 @@ const BACKUP_EXCLUDED_TABLES: [Table; 34] = [
 const PER_USER_TABLES: [Table; 5] =
     [Table::JoinedRooms, Table::GrantedRooms, Table::ReadMarks, Table::UserConversations, Table::Blocks];
 /// Tables that can have rows for a room without members or entries.
-const PER_ROOM_TABLES: [Table; 8] = [
+const PER_ROOM_TABLES: [Table; 10] = [
     Table::Rooms,
     Table::MemberEventCounts,
     Table::RoomChanges,
     Table::TrimmedAuthors,
     Table::RoomData,
+    Table::Mutes,
+    Table::HiddenHistories,
     Table::RoomOrigins,
     Table::Imports,
     Table::ImportKeys,
@@ -326,7 +328,7 @@ fn is_room_content(key: &[u8], value: &[u8]) -> Result<bool> {
     } else if is_key_in_table(key, Table::RoomData) {
         Ok(decode_state_value::<RoomData>(value)?.json.is_some())
     } else {
-        Ok(false)
+        Ok(is_key_in_any_table(key, &[Table::Mutes, Table::HiddenHistories]))
     }
 }
 

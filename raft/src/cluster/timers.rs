@@ -1,6 +1,6 @@
 //! The cluster's periodic work. Every node times out old proposals, and refuses new ones while it is cut off or out of
-//! space. The leader also declares nodes down and users offline, expires sessions, agrees on limits, raises the level,
-//! sweeps expired data, follows jumps of the wall clocks and keeps backfills going.
+//! space. The leader also declares nodes down and users offline, expires sessions and mutes, agrees on limits, raises
+//! the level, sweeps expired data, follows jumps of the wall clocks and keeps backfills going.
 //!
 //! All times are measured on the deciding node's monotonic clock. A session's TTL counts from when the leader applied
 //! its loss or was elected, whichever is later, so a leader change can only lengthen its life. Each decision is fenced:
@@ -79,6 +79,7 @@ struct LeaderTimers {
     old_entry_scan: ExpiredRowScan<RoomName>,
     old_mid_scan: ExpiredRowScan<User>,
     pending_backfill_steps: PendingTicketCounter,
+    pending_mute_expiries: PendingTicketCounter,
     pending_node_commands: PendingTicketCounter,
 }
 
@@ -194,6 +195,7 @@ impl ClusterTimers {
         }
         self.expire_sessions(leading);
         self.sweep_old_entries_and_mids(leading);
+        self.expire_mutes(leading);
         if leading.pending_backfill_steps.is_empty() && self.replica.read(|state| state.is_backfill_due()) {
             // Each applied batch advances the backfill of a new table, so an idle cluster needs empty batches.
             self.proposals.push(Command::Noop, leading.pending_backfill_steps.new_ticket());
@@ -331,6 +333,13 @@ impl ClusterTimers {
         }
     }
 
+    fn expire_mutes(&self, leading: &LeaderTimers) {
+        let stamp = self.clock.batch_stamp();
+        if leading.pending_mute_expiries.is_empty() && self.replica.read(|state| state.has_expired_mute_at(stamp)) {
+            self.proposals.push(Command::ExpireMutes, leading.pending_mute_expiries.new_ticket());
+        }
+    }
+
     /// Removes old data from idle rooms and users. Normally a new message trims its room and its sender's `mid`s.
     fn sweep_old_entries_and_mids(&self, leading: &mut LeaderTimers) {
         let stamp = self.clock.batch_stamp();
@@ -379,6 +388,7 @@ impl LeaderTimers {
             old_entry_scan: ExpiredRowScan::default(),
             old_mid_scan: ExpiredRowScan::default(),
             pending_backfill_steps: PendingTicketCounter::default(),
+            pending_mute_expiries: PendingTicketCounter::default(),
             pending_node_commands: PendingTicketCounter::default(),
         }
     }

@@ -5,8 +5,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Effect, MemberRoom, MessageChange, Namespace, NodeId, Position, ReadMark, Room, RoomEntry, RoomEntryBody as Entry,
-    Sid, Stamp, UnseatReason, User, UserChange, UserEvent,
+    Effect, MemberRoom, MessageChange, Mute, Namespace, NodeId, Position, ReadMark, Room, RoomEntry,
+    RoomEntryBody as Entry, Sid, Stamp, UnseatReason, User, UserChange, UserEvent,
 };
 
 pub const CHAT_EVENT_TYPES: [&str; 12] = [
@@ -23,11 +23,12 @@ pub const CHAT_EVENT_TYPES: [&str; 12] = [
     "room_deleted",
     "user_deleted",
 ];
+const OPERATOR_EVENT_TYPES: [&str; 3] = ["muted", "profile_changed", "room_changed"];
 const SESSION_EVENT_TYPES: [&str; 5] = ["opened", "resumed", "lost", "expired", "closed"];
 pub(crate) const NODE_EVENT_TYPES: [&str; 5] = ["up", "down", "draining", "undrained", "leader"];
 
 pub fn cluster_event_types() -> Vec<&'static str> {
-    [&CHAT_EVENT_TYPES[..], &SESSION_EVENT_TYPES, &NODE_EVENT_TYPES].concat()
+    [&CHAT_EVENT_TYPES[..], &OPERATOR_EVENT_TYPES, &SESSION_EVENT_TYPES, &NODE_EVENT_TYPES].concat()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +112,23 @@ pub enum ClusterEventKind {
     UserDeleted(User),
     /// A message, edit or deletion that came from an operator or the application rather than a client.
     ByOperator(Box<ClusterEventKind>),
+    /// A mute has begun or changed, or (`None`) ended.
+    Muted {
+        ns: Namespace,
+        room: Room,
+        user: User,
+        mute: Option<Mute>,
+    },
+    /// An operator has changed a profile. The event omits it, so that erasing the user leaves no copy.
+    ProfileChanged {
+        ns: Namespace,
+        user: User,
+    },
+    /// An operator has changed the room's data, or whether it hides its history.
+    RoomChanged {
+        ns: Namespace,
+        room: Room,
+    },
 }
 
 impl ClusterEventKind {
@@ -155,6 +173,7 @@ impl ClusterEventKind {
             | Effect::Expired { .. }
             | Effect::ReceiptsSwitched { .. }
             | Effect::RoomData { .. }
+            | Effect::Profile { .. }
             | Effect::WorkerSequence { .. } => return None,
         })
     }
@@ -167,6 +186,7 @@ impl ClusterEventKind {
                 Some(Self::Membership { ns, user, room, id, joined: false })
             }
             UserChange::Blocked { user: other, removed } => Some(Self::Blocked { ns, user, other, removed }),
+            UserChange::Muted { room, mute, .. } => Some(Self::Muted { ns, room, user, mute }),
             // A leave from a deleted room is reported through `Effect::RoomDeleted`. The rest change no membership.
             UserChange::Left { .. }
             | UserChange::Removed { .. }
@@ -206,6 +226,9 @@ impl ClusterEventKind {
             Self::RoomDeleted { .. } => "room_deleted",
             Self::UserDeleted(_) => "user_deleted",
             Self::ByOperator(kind) => kind.name(),
+            Self::Muted { .. } => "muted",
+            Self::ProfileChanged { .. } => "profile_changed",
+            Self::RoomChanged { .. } => "room_changed",
         }
     }
 
@@ -214,6 +237,7 @@ impl ClusterEventKind {
             Self::Entry { ns, room, .. }
             | Self::Changed { ns, room, .. }
             | Self::Read(ReadMark { ns, room, .. })
+            | Self::RoomChanged { ns, room }
             | Self::RoomDeleted { ns, room } => Some((ns, room)),
             Self::Membership { ns, room, .. } => Some((ns, room.name())),
             Self::ByOperator(kind) => kind.room(),

@@ -33,20 +33,21 @@ impl Command {
             Delete { .. } | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. }
             | DeleteReactions { .. } | RemoveReactions { .. } | Sweep(_) => DiskUse::Deletes,
 
-            Edit { .. } | PostEdit { .. } | SetRoomData { .. } => DiskUse::Replaces,
+            Edit { .. } | PostEdit { .. } | SetRoomData { .. } | ChangeRoomData { .. } | SetProfiles { .. } => DiskUse::Replaces,
 
             Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | SetLevel(_) | SetExpected { .. }
             | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy | Shift { .. } | Compact | DiskFull
             | ForgetMids(_) | Offline(_) | Keep(_) | Lost(_) | Expire(_) | Close(_) | TakeEnds(_) | ForgetEnds(_)
             | Disconnect { .. } | Ban { .. } | Unban { .. } | Revoke { .. } | DeclareLimits(_) | ChangeLimits { .. }
             | DeclareWebhook(_) | AckWebhook(_) | SkipWebhookEvent(_) | DeclareGrace(_) | ScheduleLimits { .. }
-            | DeclareAvailability(_) | Forget { .. } => DiskUse::Neutral,
+            | DeclareAvailability(_) | Forget { .. } | Mute { .. } | Unmute { .. } | ExpireMutes
+            | HideHistory { .. } => DiskUse::Neutral,
 
             Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
             | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }
             | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | React { .. } | Read(_) | Block { .. }
             | ChangeSocket { .. } | Broadcast { .. } | Import(_) | Noop | Rewritten { .. } | PostDirect { .. }
-            | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) => DiskUse::Adds,
+            | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) | DescribeFromToken { .. } => DiskUse::Adds,
         }
     }
 }

@@ -84,7 +84,7 @@ pub enum Effect {
     /// An operator has removed reactions. Like [`Effect::Changed`], but `remaining` maps each affected user to the
     /// emojis that it still has.
     ReactionsRemoved { ns: Namespace, room: Room, change: Box<MessageChange>, remaining: BTreeMap<User, Vec<String>> },
-    /// The data of a room has changed. Every receiver of the room is notified.
+    /// The data of a room, or whether it hides its history, has changed. Every receiver of the room is notified.
     RoomData { ns: Namespace, room: Room, data: Option<String> },
     /// An operation of a worker was applied. This is the last effect of its command.
     WorkerSequence { worker: WorkerId, sequence: u64 },
@@ -93,6 +93,8 @@ pub enum Effect {
     /// `user`'s join or leave made the room too large for read receipts, or small enough again. The others are
     /// notified.
     ReceiptsSwitched { ns: Namespace, room: Room, user: User, members: u64 },
+    /// The JSON that others see of a user has changed. `rooms` are notified, as in [`Effect::Presence`].
+    Profile { ns: Namespace, user: User, rooms: Vec<Room>, info: Option<String> },
 }
 
 /// Why a generation lost its seat. It is stored in the record of an ended session.

@@ -4,7 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{MessageContent, Namespace, Position, Room, Stamp, User};
+use super::{MessageContent, Mute, Namespace, Position, Room, Stamp, User};
+use crate::level::{self, Level};
 
 /// Highest export position that a cluster accepts. JSON numbers are exact up to 2^53, and a quarter of those stay free.
 pub const EXPORT_POSITION_MAX: Position = Position(3 << 51);
@@ -63,7 +64,7 @@ pub struct ExportedConversation {
     pub writers: Option<Vec<User>>,
 }
 
-/// A part of a room. An export lists the kinds in this order.
+/// A part of a room. An export lists the kinds in this order, except that the last two come first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RoomItem {
     /// The tombstone of a message, which tells clients with a cache about the deletion.
@@ -87,6 +88,9 @@ pub enum RoomItem {
     },
     /// Idempotency keys of the messages imported from another chat system, each a time and a digest.
     ImportKeys(Vec<(u64, u64)>),
+    /// Members who joined after this position read only the messages after their join.
+    HiddenHistory(Position),
+    Mute(User, Mute),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +130,8 @@ pub enum UserItem {
         info: String,
         seen: Option<Stamp>,
     },
+    /// The JSON that an operator has set for the user.
+    OperatorProfile(String),
 }
 
 /// Consecutive records of one export. If they begin inside a room, that room's first record is repeated before them.
@@ -185,6 +191,17 @@ impl ExportedMessage {
 }
 
 impl RecordImport {
+    /// The lowest level at which all nodes can decode these records.
+    pub(super) fn level(&self) -> Level {
+        let level_of = |record: &ExportRecord| match record {
+            ExportRecord::InRoom { item: RoomItem::HiddenHistory(_), .. } => level::HIDDEN_HISTORY,
+            ExportRecord::InRoom { item: RoomItem::Mute(..), .. } => level::MUTES,
+            ExportRecord::OfUser { item: UserItem::OperatorProfile(_), .. } => level::OPERATOR_PROFILES,
+            _ => level::RECORD_IMPORTS,
+        };
+        self.records.iter().map(level_of).max().unwrap_or(level::RECORD_IMPORTS)
+    }
+
     pub(super) fn bytes(&self) -> usize {
         crate::codec::body_length(self)
     }

@@ -23,6 +23,13 @@ pub enum MessageChange {
 }
 
 impl MessageChange {
+    pub(crate) fn message_id(&self) -> Position {
+        match self {
+            Self::Edited { message, .. } => message.position,
+            Self::Reacted { message, .. } => *message,
+        }
+    }
+
     pub fn bytes(&self) -> usize {
         let (text, reactions) = match self {
             Self::Edited { message, reactions } => (message.what.message(), reactions),

@@ -87,4 +87,10 @@ pub enum Refusal {
     AuthorUnknown,
     /// An operator's edit is late: an earlier edit already had this revision, and the new one's is not higher.
     StaleRevision(u64),
+    /// An operator has made the user read-only in this room.
+    Muted,
+    /// The room is a conversation, and the command applies only to ordinary rooms.
+    Conversation,
+    /// The room's data is no longer what the proposer has read.
+    DataChanged,
 }

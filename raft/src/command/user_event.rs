@@ -1,9 +1,9 @@
-//! User events: changes to one user's memberships, conversations and blocks. They are stored, so new enum variants must
-//! go at the end.
+//! User events: changes to one user's memberships, conversations, blocks and mutes. They are stored, so new enum
+//! variants must go at the end.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Position, Room, Sid, User};
+use super::{Mute, Position, Room, Sid, User};
 
 /// A change that the sessions of one user are notified of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,12 @@ pub enum UserChange {
     Blocked {
         user: User,
         removed: bool,
+    },
+    /// The user's mute in a room has begun or changed, or (`None`) ended.
+    Muted {
+        room: Room,
+        is_granted: bool,
+        mute: Option<Mute>,
     },
 }
 

@@ -49,10 +49,7 @@ fn entry_erasure(state: &State, ns: &Namespace, room: &Room, entry: &RoomEntry) 
 }
 
 fn change_erasure(state: &State, ns: &Namespace, room: &Room, change: &MessageChange) -> Option<Erasure> {
-    let message_id = match change {
-        MessageChange::Edited { message, .. } => message.position,
-        MessageChange::Reacted { message, .. } => *message,
-    };
+    let message_id = change.message_id();
     let Some(stored) = state.message(ns, room, message_id) else {
         return Some(missing_message_erasure(state, ns, room, message_id));
     };

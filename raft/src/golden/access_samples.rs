@@ -35,6 +35,7 @@ fn access_state_values_match_golden_files() {
         UserChange::Granted(sample_room()),
         UserChange::OtherUserDeleted(sample_room()),
         blocked,
+        UserChange::Muted { room: sample_room(), is_granted: true, mute: Some(super::team_samples::SAMPLE_MUTE) },
     ];
     check_golden_variants("state_user_change", changes);
     check_golden_body("state_user_event_log", vec![UserEventLog { next: 1001, floor: joined }]);

@@ -73,6 +73,9 @@ fn cluster_events_match_golden_files() {
         RoomDeleted { ns: ns(), room: room() },
         UserDeleted(user()),
         ByOperator(Box::new(Entry { ns: ns(), room: room(), entry })),
+        Muted { ns: ns(), room: room(), user: user(), mute: Some(super::team_samples::SAMPLE_MUTE) },
+        ProfileChanged { ns: ns(), user: user() },
+        RoomChanged { ns: ns(), room: room() },
     ];
     check_golden_variants("cluster_event_kind", kinds);
     let event = ClusterEvent { position: POSITION, at: 5, kind: Up(7), direct: Some(vec![user()]) };

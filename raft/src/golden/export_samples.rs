@@ -63,12 +63,15 @@ fn export_records_match_golden_files() {
         RoomItem::Reaction { message: Position(812), user: user(), emoji: "x".to_owned() },
         RoomItem::Member { user: user(), joined: Position(810), at: Some(SAMPLE_TIME) },
         RoomItem::ImportKeys(vec![(SAMPLE_TIME, 7)]),
+        RoomItem::HiddenHistory(Position(809)),
+        RoomItem::Mute(user(), super::team_samples::SAMPLE_MUTE),
     ];
     let user_items = vec![
         UserItem::Grant(room()),
         UserItem::ReadMark { room: room(), message: Position(812) },
         UserItem::Block(user()),
         UserItem::Profile { info: "null".to_owned(), seen: Some(SAMPLE_TIME) },
+        UserItem::OperatorProfile(r#""Ada""#.to_owned()),
     ];
     check_golden_variants("export_record", sample_records());
     check_golden_variants("export_room_item", room_items);

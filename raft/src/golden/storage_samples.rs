@@ -150,6 +150,7 @@ fn sample_commands() -> Vec<Command> {
     .chain([super::export_samples::sample_record_import_command()])
     .chain(super::history_samples::sample_grace_commands())
     .chain(super::availability_samples::sample_availability_commands())
+    .chain(super::team_samples::sample_team_commands())
     .collect()
 }
 

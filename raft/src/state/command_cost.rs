@@ -94,7 +94,8 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
     match command {
         Join { by, .. } | Rejoin { by, .. } | Leave { by, .. } | Enter { by, .. } | UndoEnter { by, .. } | Exit { by, .. }
         | Publish { by, .. } | PublishObject { by, .. } | Direct { by, .. } | Edit { by, .. } | Delete { by, .. }
-        | React { by, .. } | Block { by, .. } | Describe { by, .. } | EnsureProfile(by) => Some(by),
+        | React { by, .. } | Block { by, .. } | Describe { by, .. } | EnsureProfile(by)
+        | DescribeFromToken { by, .. } => Some(by),
 
         Rewritten { message, .. } => requesting_session(message),
 
@@ -107,11 +108,13 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
         Disconnect { .. } | Ban { .. } | Unban { .. } | Grant { .. } | Revoke { .. } | Post { .. } | Import(_)
         | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. } | DeleteReactions { .. }
         | RemoveReactions { .. } | ChangeSocket { .. } | Broadcast { .. } | PostDirect { .. } | SetRoomData { .. }
-        | PostEdit { .. } | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) => None,
+        | PostEdit { .. } | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) | Mute { .. }
+        | Unmute { .. } | SetProfiles { .. } | HideHistory { .. } | ChangeRoomData { .. } => None,
 
         Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | DeclareLimits(_) | ChangeLimits { .. }
         | SetLevel(_) | SetExpected { .. } | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy
         | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) | Noop | DeclareWebhook(_) | AckWebhook(_)
-        | SkipWebhookEvent(_) | DeclareGrace(_) | ScheduleLimits { .. } | DeclareAvailability(_) | Forget { .. } => None,
+        | SkipWebhookEvent(_) | DeclareGrace(_) | ScheduleLimits { .. } | DeclareAvailability(_) | Forget { .. }
+        | ExpireMutes => None,
     }
 }

@@ -11,8 +11,8 @@ use crate::{
 /// Facts about the current command that neither its effects nor the state show afterwards. Empty between commands.
 #[derive(Debug, Default)]
 pub(super) struct EventFacts {
-    /// Presence changes, which produce an effect only if a room is notified.
-    pub presence: Vec<ClusterEventKind>,
+    /// Events that cannot be derived from an effect, such as a presence change that no room is notified of.
+    pub events: Vec<ClusterEventKind>,
     /// Conversations that were deleted or lost a user, with their former users.
     pub conversations: Vec<(Room, Vec<User>)>,
 }
@@ -29,7 +29,7 @@ impl State {
         applied: &AppliedCommand,
         events: &mut Vec<ClusterEvent>,
     ) {
-        let EventFacts { presence, conversations } = std::mem::take(&mut self.event_facts);
+        let EventFacts { events: reported, conversations } = std::mem::take(&mut self.event_facts);
         // A room that expires is not reported as deleted, because an archive would then delete it too.
         let deletion = match (command, &applied.reply) {
             (Command::DeleteRoom { ns, room }, Reply::Done) => {
@@ -41,7 +41,7 @@ impl State {
         // The backend is not told about imported records, only about the sessions that an imported ban ends.
         let is_import = matches!(command, Command::ImportRecords(_));
         let effects = applied.effects.iter().filter(|effect| !is_import || matches!(effect, Effect::Unseated { .. }));
-        for kind in effects.filter_map(ClusterEventKind::from_effect).chain(presence).chain(deletion) {
+        for kind in effects.filter_map(ClusterEventKind::from_effect).chain(reported).chain(deletion) {
             if let ClusterEventKind::Attached { sid, user, .. } | ClusterEventKind::Detached { sid, user, .. } = &kind
                 && !self.has_events(sid, user)
             {

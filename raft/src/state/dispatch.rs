@@ -95,7 +95,7 @@ impl State {
             Command::Read(marks) => self.set_read_marks(marks, effects),
             Command::Direct { by, message } => self.send_direct_message(by, message, effects),
             Command::Block { by, user, remove } => self.set_user_blocked(by, user, *remove, effects),
-            Command::Describe { by, info } => self.set_profile(by, info.as_ref()),
+            Command::Describe { by, info } => self.set_profile(by, info.as_ref(), effects),
             Command::Rejoin { by, room } => self.rejoin_granted_room(by, room, effects),
             Command::ProxyDrained(epochs) => self.record_drained_proxy(epochs),
             Command::Returned { ns, user } => self.record_return(ns, user, self.clock),
@@ -107,7 +107,7 @@ impl State {
             Command::RemoveReactions { ns, room, message, filter } => {
                 self.remove_reactions(ns, room, *message, filter, effects)
             }
-            Command::EnsureProfile(by) => self.ensure_profile(by),
+            Command::EnsureProfile(by) => self.ensure_profile(by, effects),
             Command::DeclareWebhook(subscription) => self.declare_webhook(proposer.node, subscription.as_ref()),
             Command::AckWebhook(id) => self.ack_webhook(*id),
             Command::SkipWebhookEvent(id) => self.skip_webhook_event(*id),
@@ -116,6 +116,18 @@ impl State {
                 self.post_direct_message(ns, user, *as_server, message, effects)
             }
             Command::SetRoomData { ns, room, data } => self.set_room_data(ns, room, data.as_deref(), effects),
+            Command::ChangeRoomData { ns, room, seen, .. } if self.room_data(ns, room).json != *seen => {
+                Err(Refusal::DataChanged)
+            }
+            Command::ChangeRoomData { ns, room, data, .. } => self.set_room_data(ns, room, data.as_deref(), effects),
+            Command::HideHistory { ns, room, is_hidden } => self.set_history_hidden(ns, room, *is_hidden, effects),
+            Command::Mute { ns, room, user, for_ms } => self.mute_user(ns, room, user, *for_ms, effects),
+            Command::Unmute { ns, room, user } => self.set_mute(ns, room, user, None, effects),
+            Command::ExpireMutes => self.expire_mutes(effects),
+            Command::SetProfiles { ns, profiles } => self.set_operator_profiles(ns, profiles, effects),
+            Command::DescribeFromToken { by, info, token, is_recovery } => {
+                self.set_profile_from_token(by, info, *token, *is_recovery, effects)
+            }
             Command::Worker(command) => self.apply_worker_command(command, effects),
         }
     }

@@ -117,6 +117,13 @@ impl State {
                 }
                 Ok(needs_profile)
             }
+            UserItem::OperatorProfile(info) => {
+                let needs_profile = self.operator_profile(ns, user).is_none();
+                if needs_profile {
+                    self.store_operator_profile(ns, user, Some(info), effects);
+                }
+                Ok(needs_profile)
+            }
         }
     }
 

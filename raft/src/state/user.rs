@@ -9,7 +9,7 @@ pub(super) mod moderation;
 pub(super) mod online_counts;
 mod presence;
 mod presence_changes;
-pub(super) mod profile;
+pub(crate) mod profile;
 mod push_queries;
 pub(super) mod user_events;
 pub(crate) mod user_index;

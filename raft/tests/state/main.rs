@@ -68,4 +68,7 @@ mod table {
     pub const PRESENCE_CHANGES: u8 = 0x52;
     pub const PRESENCE_INDEX: u8 = 0x53;
     pub const USER_NAMESPACES: u8 = 0x54;
+    pub const OPERATOR_PROFILES: u8 = 0x56;
+    pub const PROFILE_VERSIONS: u8 = 0x57;
+    pub const USER_MUTES: u8 = 0x62;
 }

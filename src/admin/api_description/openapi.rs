@@ -34,7 +34,7 @@ struct OpenApiCommonError {
     applies: fn(&Route) -> bool,
 }
 
-const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
+const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 8] = [
     OpenApiCommonError {
         status: "400",
         codes: &["bad_request"],
@@ -69,7 +69,13 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
         codes: &["refused", "needs_restart", "ambiguous", "mid_reused", "stale_revision"],
         description: "It would not be safe or is not possible now, a node can be restarted but not upgraded in place, two nodes have \
                 the name, the `mid` belongs to another message, or an edit is outdated. The message says what to do.",
-        applies: |route| route.is_privileged() || route.path.contains("{name}"),
+        applies: |route| route.is_privileged() || route.path.contains("{name}") || route.path.ends_with("/data"),
+    },
+    OpenApiCommonError {
+        status: "412",
+        codes: &["precondition_failed"],
+        description: "The data is not what `If-Match` or `If-None-Match` expects. Nothing was changed.",
+        applies: Route::is_conditional,
     },
     OpenApiCommonError {
         status: "413",

@@ -1,4 +1,4 @@
-//! Describes each route's path and query parameters, and their allowed values, for the OpenAPI document.
+//! Describes each route's parameters, and their allowed values, for the OpenAPI document.
 
 use moim_raft::command::{EMOJI_BYTES_MAX, cluster_event_types};
 use serde_json::{Value, json};
@@ -12,7 +12,17 @@ use crate::{
 pub(super) fn openapi_parameters(route: &Route) -> Vec<Value> {
     let names = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_query = route.query_keys().iter().filter_map(|key| query_parameter(route, key));
-    names.filter_map(path_parameter).chain(in_query).collect()
+    names.filter_map(path_parameter).chain(in_query).chain(header_parameters(route)).collect()
+}
+
+fn header_parameters(route: &Route) -> Vec<Value> {
+    let header =
+        |(name, about)| json!({ "name": name, "in": "header", "schema": { "type": "string" }, "description": about });
+    let conditions = [
+        ("If-Match", "Replaces the data only if it still has this `ETag`."),
+        ("If-None-Match", "With `*`, stores the data only if the room has none."),
+    ];
+    if route.is_conditional() { conditions.map(header).into() } else { Vec::new() }
 }
 
 fn path_parameter(name: &str) -> Option<Value> {
@@ -100,7 +110,7 @@ mod tests {
     #[test]
     fn every_path_and_query_parameter_is_described() {
         for route in ROUTES {
-            let expected = route.path.matches('{').count() + route.query_keys().len();
+            let expected = route.path.matches('{').count() + route.query_keys().len() + header_parameters(route).len();
             assert_eq!(openapi_parameters(route).len(), expected, "{}", route.path);
         }
     }

@@ -70,6 +70,11 @@ impl Route {
         matches!(self.role, Some(Backend | Operate))
     }
 
+    /// True if the route takes `If-Match` and `If-None-Match`.
+    pub(in crate::admin) fn is_conditional(&self) -> bool {
+        self.method == Method::POST && self.path == "/v1/rooms/{room}/data"
+    }
+
     pub(in crate::admin) fn handler(&self) -> HandlerWithSchemas {
         (self.handler)()
     }

@@ -106,6 +106,7 @@ impl_handler_schemas!(A1);
 impl_handler_schemas!(A1, A2);
 impl_handler_schemas!(A1, A2, A3);
 impl_handler_schemas!(A1, A2, A3, A4);
+impl_handler_schemas!(A1, A2, A3, A4, A5);
 
 pub trait HandlerArgument {
     /// Describes the request body, if this argument is extracted from it.

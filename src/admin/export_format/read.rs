@@ -4,7 +4,7 @@
 use moim_raft::{
     backup::ExportSelection,
     command::{
-        EXPORT_POSITION_MAX, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom,
+        EXPORT_POSITION_MAX, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, Mute,
         Namespace, Position, Room, RoomItem, User, UserItem,
     },
     propose::TEXT_BYTES_MAX,
@@ -12,11 +12,11 @@ use moim_raft::{
 };
 
 use super::{
-    ExportHeader, ExportLine, FORMAT_VERSION, HEADER_TYPE,
+    ExportHeader, ExportLine, FIRST_VERSION, HEADER_TYPE, LATEST_VERSION,
     fields::{Fields, check_size, missing, sorted_users},
 };
 use crate::{
-    admin::common::size_limits::{BAN_REASON_BYTES_MAX, ROOM_DATA_BYTES_MAX},
+    admin::common::size_limits::{BAN_REASON_BYTES_MAX, ROOM_DATA_BYTES_MAX, checked_profile},
     auth::claims::USER_INFO_BYTES_MAX,
     chat::{external::post_message::checked_mid, wire::payload::parse_emoji},
     json::RawJsonObject,
@@ -37,10 +37,10 @@ pub fn read_header(json: &str) -> Result<ExportHeader, String> {
             return Err(format!("the header must have the type \"{HEADER_TYPE}\""));
         }
         let version: u64 = line.value("version")?;
-        if version != FORMAT_VERSION {
+        if !(FIRST_VERSION..=LATEST_VERSION).contains(&version) {
             return Err(format!(
-                "the export has format version {version}, but this moim reads version {FORMAT_VERSION}; use the version of \
-                 moim that wrote it, or a newer one"
+                "the export has format version {version}, but this moim reads up to version {LATEST_VERSION}; use the \
+                 version of moim that wrote it, or a newer one"
             ));
         }
         Ok(ExportHeader {
@@ -108,6 +108,8 @@ fn read_record(kind: &str, line: &mut Fields) -> Result<ExportRecord, String> {
             let keys: Option<Vec<_>> = line.list("keys")?.into_iter().map(parse_import_key).collect();
             in_room(RoomItem::ImportKeys(keys.ok_or("\"keys\" contains an invalid key")?), line)
         }
+        "hidden_history" => in_room(RoomItem::HiddenHistory(line.id("since")?), line),
+        "mute" => in_room(RoomItem::Mute(line.name("user", User::new)?, Mute { until: line.value("until")? }), line),
         "grant" => of_user(UserItem::Grant(line.name("room", Room::new)?), line),
         "read" => {
             let message = line.position("message")?.ok_or_else(|| missing("message"))?;
@@ -117,6 +119,10 @@ fn read_record(kind: &str, line: &mut Fields) -> Result<ExportRecord, String> {
         "profile" => {
             let info = line.json("info", USER_INFO_BYTES_MAX)?.ok_or_else(|| missing("info"))?;
             of_user(UserItem::Profile { info, seen: line.value("seen")? }, line)
+        }
+        "backend_profile" => {
+            let info = line.json("info", TEXT_BYTES_MAX)?.as_deref().map(checked_profile).transpose()?;
+            of_user(UserItem::OperatorProfile(info.flatten().ok_or_else(|| missing("info"))?), line)
         }
         "ban" => {
             let reason: String = line.value("reason")?;

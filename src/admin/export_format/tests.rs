@@ -39,7 +39,7 @@ fn stored_json_with_line_breaks_stays_on_one_line() {
 fn message_from_another_chat_is_not_a_header() {
     assert!(is_header(r#"{ "version": 7, "type": "moim-export" }"#));
     assert!(!is_header(r#"{"type":"moim-export","version":1,"room":"a","user":"b","text":"c","at":1512085950}"#));
-    assert!(read_header(r#"{"type":"moim-export","version":2}"#).unwrap_err().contains("format version 2"));
+    assert!(read_header(r#"{"type":"moim-export","version":3}"#).unwrap_err().contains("format version 3"));
 }
 
 #[test]

@@ -8,13 +8,21 @@ use moim_raft::command::{
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::{ExportHeader, FORMAT_VERSION, HEADER_TYPE};
+use super::{ExportHeader, FIRST_VERSION, HEADER_TYPE, LATEST_VERSION};
 use crate::json::{minify_json, readable_json};
 
 pub fn write_header(out: &mut impl Write, header: &ExportHeader) -> io::Result<()> {
+    write_header_of_version(out, header, FIRST_VERSION)
+}
+
+pub(crate) fn write_latest_header(out: &mut impl Write, header: &ExportHeader) -> io::Result<()> {
+    write_header_of_version(out, header, LATEST_VERSION)
+}
+
+fn write_header_of_version(out: &mut impl Write, header: &ExportHeader, version: u64) -> io::Result<()> {
     let ExportHeader { cluster, position, at, selection } = header;
     Line::begin(out, HEADER_TYPE)?
-        .field("version", FORMAT_VERSION)?
+        .field("version", version)?
         .field("cluster", cluster)?
         .id("position", *position)?
         .field("at", at)?
@@ -71,6 +79,8 @@ fn room_item<W: Write>(out: W, ns: &Namespace, room: &Room, item: &RoomItem) -> 
         RoomItem::Member { user, joined, at } => {
             begin("member")?.field("user", user)?.id("joined", *joined)?.optional("at", *at)
         }
+        RoomItem::HiddenHistory(since) => begin("hidden_history")?.id("since", *since),
+        RoomItem::Mute(user, mute) => begin("mute")?.field("user", user)?.field("until", mute.until),
         // The keys are strings, because many JSON libraries would round 64-bit numbers.
         RoomItem::ImportKeys(keys) => {
             let keys: Vec<String> = keys.iter().map(|(time, digest)| format!("{time:x}-{digest:x}")).collect();
@@ -100,6 +110,7 @@ fn user_item<W: Write>(out: W, ns: &Namespace, user: &User, item: &UserItem) -> 
         UserItem::ReadMark { room, message } => begin("read")?.field("room", room)?.id("message", *message),
         UserItem::Block(other) => begin("block")?.field("blocked", other),
         UserItem::Profile { info, seen } => begin("profile")?.json("info", Some(info))?.optional("seen", *seen),
+        UserItem::OperatorProfile(info) => begin("backend_profile")?.json("info", Some(info)),
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
         },
         peers::worker_sockets::Routers,
     },
-    chat::wire::server_events::room_data_json,
+    chat::wire::server_events::{room_data_json, room_summary::HistoryAccess},
     workers::operator_request::{OperatorRequest, Page, SocketFilter, SocketReport},
 };
 
@@ -76,6 +76,9 @@ struct RoomSummary {
     /// The data that the room stores for its members. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
+    /// Omitted unless the room hides earlier messages from new members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<HistoryAccess>,
 }
 
 impl RoomSummary {
@@ -91,6 +94,7 @@ impl RoomSummary {
             entries: state.count_entries(ns, &room, record),
             direct: state.conversation(ns, &room).map(|conversation| conversation.users),
             data: room_data_json(state, ns, &room),
+            history: HistoryAccess::if_limited(state, ns, &room),
             room: room.to_string(),
         })
     }

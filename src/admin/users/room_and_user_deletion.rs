@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use moim_raft::{
     command::{Command, Position, Reply, User},
+    internal,
     state::{RoomName, State as Replicated, UserEntryScanCursor},
 };
 use schemars::JsonSchema;
@@ -68,8 +69,8 @@ pub struct DeleteUserResponse {
     note: &'static str,
 }
 
-/// `DELETE /v1/users/{user}`: deletes the user's sessions, memberships, messages and reactions in all namespaces, but
-/// not a ban.
+/// `DELETE /v1/users/{user}`: deletes the user's sessions, memberships, mutes, profile, messages and reactions in all
+/// namespaces, but not a ban.
 pub async fn delete_user(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -79,13 +80,19 @@ pub async fn delete_user(
     let rooms = node
         .store
         .read(|state| state.namespaces_of_user(&user).iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
+    let has_profile_or_mute = node.store.read(|state| {
+        state.namespaces_of_user(&user).iter().any(|ns| {
+            internal::operator_profile(state, ns, &user).is_some()
+                || !internal::muted_rooms(state, ns, &user, 1).is_empty()
+        })
+    });
     repeat_command_until_done(&node, Command::DeleteUser { user: user.clone() }).await?;
 
     // The user's sessions have ended on this node, so the user can add no entries without connecting again.
     let DeletedEntries { entries, messages } = delete_entries_of(&node, &user).await?;
     let reactions = delete_reactions_of(&node, &user).await?;
 
-    if sessions + rooms + entries + reactions == 0 {
+    if sessions + rooms + entries + reactions == 0 && !has_profile_or_mute {
         return Err(AdminFailure::not_found("nothing is stored for this user"));
     }
     Ok(MutationResponse::new(DeleteUserResponse { sessions, rooms, messages, note: DELETED_TEXT_COPIES_NOTE }))

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use moim_raft::{
     NodeId,
     command::{Namespace, Room, Sid, Stamp, User},
+    internal,
     state::{Session, State},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use super::user_actions::BanDetails;
 use crate::{
@@ -18,11 +20,14 @@ use crate::{
         peers::{peer_requests, worker_sockets::Routers},
         rooms::room_queries::SessionLocation,
     },
+    json::readable_json,
     node::Node,
     peer::{PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     session::owner::Owner,
     workers::operator_request::{Page, SocketFilter, SocketReport, listed_rooms},
 };
+
+const LISTED_MUTES_MAX: usize = 1000;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Sids")]
@@ -266,6 +271,12 @@ struct UserInNamespace {
     online: bool,
     rooms: Vec<Room>,
     sids: Vec<SessionLocation>,
+    /// The rooms where the user is muted, up to 1,000. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    muted: Vec<Room>,
+    /// The profile that the backend has set, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    info: Option<Box<RawValue>>,
 }
 
 /// `GET /v1/users/{user}`
@@ -281,8 +292,10 @@ pub async fn get_user(
             let sessions = state.sessions_of(&ns, &user);
             let sids: Vec<SessionLocation> =
                 sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
-            let is_present = !rooms.is_empty() || !sids.is_empty();
-            is_present.then(|| UserInNamespace { online: state.is_online(&ns, &user), ns, rooms, sids })
+            let muted = internal::muted_rooms(state, &ns, &user, LISTED_MUTES_MAX);
+            let info = internal::operator_profile(state, &ns, &user).as_deref().and_then(readable_json);
+            let is_present = !rooms.is_empty() || !sids.is_empty() || !muted.is_empty() || info.is_some();
+            is_present.then(|| UserInNamespace { online: state.is_online(&ns, &user), ns, rooms, sids, muted, info })
         };
         let namespaces: Vec<UserInNamespace> =
             state.namespaces_of_user(&user).into_iter().filter_map(details_in).collect();

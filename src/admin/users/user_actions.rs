@@ -29,6 +29,9 @@ use crate::{
     node::Node,
 };
 
+pub(super) const DURATION_PATTERN: &str =
+    r"^( *[0-9]+ *(ms|s|sec|m|min|h|d|w|((milli)?second|minute|hour|day|week)s?))+ *$";
+
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Disconnect")]
@@ -82,7 +85,7 @@ pub async fn disconnect_user(
 pub struct BanRequest {
     /// Duration of the ban, such as `10m` or `7d`. If omitted, the ban is permanent.
     #[serde(rename = "for")]
-    #[schemars(pattern(r"^( *[0-9]+ *(ms|s|sec|m|min|h|d|w|((milli)?second|minute|hour|day|week)s?))+ *$"))]
+    #[schemars(pattern(DURATION_PATTERN))]
     duration: Option<String>,
     /// Explanation for the user.
     #[serde(default)]
@@ -113,18 +116,13 @@ pub async fn ban_user(
     JsonBody(body): JsonBody<BanRequest>,
 ) -> Result<MutationResponse<BanResponse>, AdminFailure> {
     let user = parse_canonical_user(&node, &name)?;
-    let duration = body.duration.as_deref().map(value::duration::parse).transpose();
-    let duration = duration.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
-    if duration.is_some_and(|duration| duration.is_zero()) {
-        return Err(AdminFailure::bad_request("for must be longer than 0s; omit it for a permanent ban"));
-    }
+    let for_ms = parse_duration_ms(body.duration.as_deref(), "ban")?;
     if body.reason.len() > BAN_REASON_BYTES_MAX {
         return Err(AdminFailure::bad_request(format!("the reason must be at most {BAN_REASON_BYTES_MAX} bytes")));
     }
 
     let sessions = sessions_of_user(&node, &user).await?.len();
     let is_known = node.store.read(|state| state.is_known_user(&user));
-    let for_ms = duration.map(|duration| duration.as_millis().try_into().unwrap_or(u64::MAX));
     propose_removal(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
 
     let until = node.store.read(|state| state.active_ban(&user)?.until);
@@ -140,6 +138,16 @@ pub async fn ban_user(
     Ok(MutationResponse::new(response).with_audit_detail(detail))
 }
 
+/// Parses the `for` of a ban or a mute, which `noun` names.
+pub(super) fn parse_duration_ms(text: Option<&str>, noun: &str) -> Result<Option<u64>, AdminFailure> {
+    let duration = text.map(value::duration::parse).transpose();
+    let duration = duration.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
+    if duration.is_some_and(|duration| duration.is_zero()) {
+        return Err(AdminFailure::bad_request(format!("for must be longer than 0s; omit it for a permanent {noun}")));
+    }
+    Ok(duration.map(|duration| duration.as_millis().try_into().unwrap_or(u64::MAX)))
+}
+
 /// `POST /v1/users/{user}/unban`
 pub async fn unban_user(
     State(node): State<Arc<Node>>,
@@ -153,11 +161,24 @@ pub async fn unban_user(
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "InRoom")]
 pub struct RoomMembershipRequest {
-    room: UncheckedName,
+    pub(super) room: UncheckedName,
 }
 
 impl BodyWithExample for RoomMembershipRequest {
     const EXAMPLE: &'static str = r#"{ "room": "lobby" }"#;
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct JoinRequest {
+    room: UncheckedName,
+    /// If true, the user is muted before the join. Otherwise an existing mute stays as it is.
+    #[serde(default)]
+    muted: bool,
+}
+
+impl BodyWithExample for JoinRequest {
+    const EXAMPLE: &'static str = RoomMembershipRequest::EXAMPLE;
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -168,18 +189,22 @@ pub struct AddUserToRoomResponse {
     count: u64,
 }
 
-/// `POST /v1/users/{user}/join?ns=`, with `{ room }`: makes the user a member of the room, even if they are offline or
-/// their sessions have no rights to it.
+/// `POST /v1/users/{user}/join?ns=`, with `{ room, muted? }`: makes the user a member of the room, even if they are
+/// offline or their sessions have no rights to it.
 pub async fn add_user_to_room(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
     params: QueryParams,
-    JsonBody(body): JsonBody<RoomMembershipRequest>,
+    JsonBody(body): JsonBody<JoinRequest>,
 ) -> Result<MutationResponse<AddUserToRoomResponse>, AdminFailure> {
-    let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
+    let (ns, user, room) = parse_membership_request(&node, &name, &params, &body.room)?;
+    if body.muted {
+        let mute = Command::Mute { ns: ns.clone(), room: room.clone(), user: user.clone(), for_ms: None };
+        propose_and_await_play(&node, mute).await?;
+    }
     let reply = propose_and_await_play(&node, Command::Grant { ns, user, room: room.clone() }).await?.reply;
     let count = if let Reply::Joined { count } = reply { count } else { 0 };
-    let detail = format!("room: {}", quote_name(room.as_str()));
+    let detail = format!("room: {}{}", quote_name(room.as_str()), if body.muted { "; muted: true" } else { "" });
     Ok(MutationResponse::new(AddUserToRoomResponse { room, count }).with_audit_detail(detail))
 }
 
@@ -196,7 +221,7 @@ pub async fn remove_user_from_room(
     params: QueryParams,
     JsonBody(body): JsonBody<RoomMembershipRequest>,
 ) -> Result<MutationResponse<RemoveUserFromRoomResponse>, AdminFailure> {
-    let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
+    let (ns, user, room) = parse_membership_request(&node, &name, &params, &body.room)?;
     propose_removal(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
     let detail = format!("room: {}", quote_name(room.as_str()));
     Ok(MutationResponse::new(RemoveUserFromRoomResponse { room }).with_audit_detail(detail))
@@ -248,14 +273,14 @@ pub async fn list_bans(read: AdminReadRequest) -> AdminReadResult<BanList> {
     Ok(page.await.map(|(bans, next)| BanList { bans, next }))
 }
 
-fn parse_membership_request(
+pub(super) fn parse_membership_request(
     node: &Node,
     name: &str,
     params: &QueryParams,
-    body: &RoomMembershipRequest,
+    room: &UncheckedName,
 ) -> Result<(Namespace, User, Room), AdminFailure> {
     let ns = params.chat_namespace(node)?;
-    let room = parse_canonical_room(node, &ns, &body.room.0)?;
+    let room = parse_canonical_room(node, &ns, &room.0)?;
     let user = parse_canonical_user_in(node, &ns, name)?;
     Ok((ns, user, room))
 }

@@ -176,7 +176,7 @@ impl Chat {
                 // `store_session_data` skips a profile that is already stored. But if the user's last session ended
                 // just before this one opened, the stored profile was deleted with it, so compare the profile again.
                 if self.auth.info.is_some() {
-                    self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
+                    self.store_profile(&seat.holder, &seat.ns, &seat.user, client.profile(&seat.holder)).await;
                 }
                 let mut attached = AttachedSeat::without_replay(seat);
                 // A connect handler's event may be followed by this offset, which must not confirm the later `ready`.
@@ -203,7 +203,7 @@ impl Chat {
         client: &IdentifiedClient,
     ) -> Result<(), AttachError> {
         self.store_backend_note(epoch, client.session_note.as_ref());
-        let profile_stored = self.store_profile(epoch, &client.ns, user, client.info.as_deref(), client.guest);
+        let profile_stored = self.store_profile(epoch, &client.ns, user, client.profile(epoch));
         let (end_tracked, ()) = join(self.track_session_end(client.ns.as_str(), epoch), profile_stored).await;
         end_tracked.map_err(|_| AttachError::Cut(NO_QUORUM))
     }

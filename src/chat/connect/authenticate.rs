@@ -17,6 +17,7 @@ use super::{
 use crate::{
     auth::{
         AuthHookClient, AuthMode,
+        claims::InfoSource,
         hook::{AuthHookAdmission, AuthHookDenial, AuthHookRequest, LoginFailure},
     },
     chat::Chat,
@@ -62,8 +63,8 @@ impl Chat {
                 request.into_client(&self.auth, identity)
             }
             AuthMode::Tokens(tokens) => {
-                let identity = request.token_identity(tokens, self.cluster_time()).await?;
-                request.into_client(&self.auth, identity)
+                let (identity, info_source) = request.token_identity(tokens, self.cluster_time()).await?;
+                request.into_client(&self.auth, identity).map(|client| IdentifiedClient { info_source, ..client })
             }
             // Boxed, because otherwise every task would reserve memory for this future.
             AuthMode::Hook(hook) => Box::pin(self.authenticate_by_hook(hook, request, socket)).await,
@@ -97,7 +98,8 @@ impl Chat {
             LoginFailure::Denied(AuthHookDenial::Passing) => Denial::new(ClientCause::Hook, ConnectRefusal::Cut),
             LoginFailure::NotSent => ConnectRefusal::Cut.into(),
         })?;
-        Ok(IdentifiedClient { session_note: note, ..request.into_client(&self.auth, Some(identity))? })
+        let info_source = if note.is_some() { InfoSource::Current } else { InfoSource::Cached };
+        Ok(IdentifiedClient { session_note: note, info_source, ..request.into_client(&self.auth, Some(identity))? })
     }
 
     async fn wait_for_hook(

@@ -7,15 +7,17 @@ use std::{
 };
 
 use http::{Uri, request::Parts};
-use moim_raft::command::{Namespace, User};
+use moim_raft::command::{Namespace, SessionEpoch, User};
 use serde_json::value::RawValue;
 
 use super::denial::Denial;
 use crate::{
     auth::{
-        self, Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier, claims::SignedToken,
+        self, Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier,
+        claims::{InfoSource, SignedToken},
         hook::AuthHookRequest,
     },
+    chat::request::store_profile::PresentedProfile,
     client::request,
     deploy::evidence::Fingerprint,
     json::{self, RawJsonObject},
@@ -51,6 +53,7 @@ pub struct IdentifiedClient {
     pub signing_key: Option<ShortKeyFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
+    pub(crate) info_source: InfoSource,
     /// A note from the application's backend, to be stored with the session.
     pub session_note: Option<Vec<u8>>,
     /// The secret of the previous session.
@@ -60,6 +63,13 @@ pub struct IdentifiedClient {
     /// True if the client is sent a `pid` and offsets: see [`client_supports_recovery`].
     pub recovery: bool,
     pub arrived_at: Instant,
+}
+
+impl IdentifiedClient {
+    pub(super) fn profile(&self, session: &SessionEpoch) -> PresentedProfile<'_> {
+        let is_recovery = session.generation > 1;
+        PresentedProfile { info: self.info.as_deref(), source: self.info_source, is_guest: self.guest, is_recovery }
+    }
 }
 
 /// A CONNECT as the client sent it.
@@ -108,14 +118,22 @@ impl<'a> ConnectRequest<'a> {
     }
 
     /// The identity in the client's token, verified at `time`. The token comes from `auth`, or else from a header.
-    pub async fn token_identity(&self, tokens: &TokenVerifier, time: Duration) -> Result<Option<Identity>, Denial> {
+    pub async fn token_identity(
+        &self,
+        tokens: &TokenVerifier,
+        time: Duration,
+    ) -> Result<(Option<Identity>, InfoSource), Denial> {
         // An empty token counts as none, because pages often send one while no user is logged in. A value that is not a
         // string counts as an invalid token.
         let token_json = self.auth_field("token").filter(|json| *json != EMPTY_JSON_STRING);
         let auth_token = token_json.map(|json| self.auth_string("token").unwrap_or_else(|| json.to_owned()));
         let token = auth_token.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
         let refusal = match tokens.admit(token, time).await {
-            Ok(identity) => return Ok(identity),
+            Ok(identity) => {
+                let source =
+                    token.zip(identity.as_ref()).map(|(token, identity)| InfoSource::of_token(token, identity, time));
+                return Ok((identity, source.unwrap_or(InfoSource::Current)));
+            }
             Err(refusal) => refusal,
         };
 
@@ -195,6 +213,7 @@ impl<'a> ConnectRequest<'a> {
             expires,
             signing_key: key,
             info,
+            info_source: InfoSource::Current,
             session_note: None,
             pid,
             offset,
@@ -273,7 +292,7 @@ mod tests {
         let connect = ConnectRequest::read("/", Some(&auth), &request)?;
         let AuthMode::Tokens(tokens) = &authenticator.mode else { panic!("the mode requires tokens") };
         #[expect(clippy::disallowed_methods, reason = "the test has no cluster")]
-        let identity = connect.token_identity(tokens, auth::now()).await.map_err(|denial| denial.refusal)?;
+        let (identity, _) = connect.token_identity(tokens, auth::now()).await.map_err(|denial| denial.refusal)?;
         let client = connect.into_client(&authenticator, identity).map_err(|denial| denial.refusal)?;
         Ok(client.guest && client.user.as_str().starts_with("guest-"))
     }

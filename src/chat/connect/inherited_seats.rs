@@ -13,6 +13,7 @@ use super::{
     identity::IdentifiedClient,
 };
 use crate::{
+    auth::claims::InfoSource,
     chat::Chat,
     session::{
         connect::{Connect, ConnectReply},
@@ -38,6 +39,7 @@ impl Chat {
             expires,
             signing_key: key,
             info,
+            info_source: InfoSource::Cached,
             session_note: None,
             pid: None,
             offset: None,

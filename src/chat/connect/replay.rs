@@ -1,13 +1,14 @@
 //! Encodes everything that a returning client missed, in log order.
 //!
-//! A *member notice* reports presence, a read receipt or a member count. A *gap notice* says that the replay omits some
-//! of a room's events. A *user event* is addressed to the user rather than to a room.
+//! A *member notice* reports presence, a profile, a read receipt or a member count. A *gap notice* says that the replay
+//! omits some of a room's events. A *user event* is addressed to the user rather than to a room.
 
 use std::collections::HashMap;
 
 use moim_raft::{
     access::Action,
     command::{Position, Room, RoomEntry, RoomEntryBody},
+    internal::{self, WHOLE_HISTORY},
     state::{
         MemberNotice,
         replay::{Replay, ReplayNotices},
@@ -21,7 +22,7 @@ use crate::{
         Chat,
         wire::server_events::{
             self,
-            room_summary::{RoomSummary, SummaryEvent},
+            room_summary::{HistoryAccess, RoomSummary, SummaryEvent},
         },
     },
     session::{offsets::EventEncodings, seat::Seat},
@@ -43,11 +44,18 @@ impl Chat {
             *readable_cache.entry(room.clone()).or_insert_with(is_allowed)
         };
 
+        let mut floor_cache: HashMap<Room, Position> = HashMap::new();
+        let mut history_floor = |room: &Room| {
+            *floor_cache.entry(room.clone()).or_insert_with(|| self.store.read(|state| seat.history_floor(state, room)))
+        };
+
         // Notices go first, because some of them carry no offset. The stable sort below keeps each one ahead of an
         // event at the same position, whose offset would otherwise move the client past a notice it has not received.
         let mut events: Vec<(Position, EventEncodings)> = Vec::new();
         for (at, room, notice) in notices.members.iter().filter(|(_, room, _)| may_read(room)) {
-            events.push((*at, self.encode_member_notice(room, *at, notice)));
+            if !matches!(notice, MemberNotice::Receipt { message, .. } if *message <= history_floor(room)) {
+                events.push((*at, self.encode_member_notice(room, *at, notice)));
+            }
         }
         let last_member_notice = events.iter().map(|(at, _)| *at).max();
         events.extend(self.replay_gap_notices(seat, &client.rights, replay));
@@ -58,7 +66,11 @@ impl Chat {
             |entry: &RoomEntry| entry.what.is_member_event() && user_events.contains_key(&entry.position);
         let last_deletions = last_deletion_by_room(replay);
         for (room, entry) in entries.iter().filter(|(room, entry)| !has_user_event(entry) && may_read(room)) {
+            let floor = history_floor(room);
             let event = match entry.what {
+                RoomEntryBody::Deleted { message } if message <= floor => continue,
+                // If the client has left the room, its messages are all from the time when it was there.
+                _ if entry.what.message().is_some() && entry.position <= floor && floor != WHOLE_HISTORY => continue,
                 // Only a room's last deletion carries a summary, which costs a read of the state.
                 RoomEntryBody::Deleted { message } if last_deletions.get(room) == Some(&entry.position) => {
                     self.encode_with_summary(seat, SummaryEvent::deleted(room, message, entry.position))
@@ -70,6 +82,9 @@ impl Chat {
         events.extend(user_events);
 
         for (room, at, change) in changes.iter().filter(|(room, ..)| may_read(room)) {
+            if internal::changed_message(change) <= history_floor(room) {
+                continue;
+            }
             let with_own_reactions = true;
             events.push((*at, self.encoder.encode_message_change(room, *at, change, with_own_reactions)));
         }
@@ -78,7 +93,11 @@ impl Chat {
             events.push((mark.position, event));
         }
         for (room, data) in notices.room_data.iter().filter(|(room, _)| may_read(room)) {
-            events.push((data.changed, self.encoder.encode_room_data(room, data.changed, data.json.as_deref())));
+            let history = self.store.read(|state| HistoryAccess::if_limited(state, &seat.ns, room));
+            events.push((
+                data.changed,
+                self.encoder.encode_room_change(room, data.changed, data.json.as_deref(), history),
+            ));
         }
         events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.encode_broadcast(*at, event))));
 
@@ -104,8 +123,11 @@ impl Chat {
     }
 
     fn encode_with_summary(&self, seat: &Seat, event: SummaryEvent) -> EventEncodings {
-        let summary =
-            self.store.read(|state| RoomSummary::read(state, &seat.ns, event.room, &seat.user, event.position));
+        let summary = self.store.read(|state| {
+            let RoomSummary { unread, last } =
+                RoomSummary::read(state, &seat.ns, event.room, &seat.user, event.position)?;
+            Some(RoomSummary { unread, last: last.filter(|last| last.is_above(seat.history_floor(state, event.room))) })
+        });
         self.encoder.encode_summary_event(event, summary)
     }
 
@@ -113,6 +135,7 @@ impl Chat {
         match notice {
             MemberNotice::Presence { user, online, seen } => server_events::presence(room, user, *online, *seen).into(),
             MemberNotice::Receipt { user, message } => self.encoder.encode_receipt(room, at, user, *message),
+            MemberNotice::Profile { user, info } => server_events::profile_event(room, user, info.as_deref()).into(),
             MemberNotice::Outdated { members } => server_events::member_count_event(room, *members).into(),
         }
     }

@@ -4,7 +4,8 @@
 
 use moim_raft::{
     access::{AccessFacts, Action, Membership},
-    command::{MemberRoom, Room, UserChange},
+    command::{MemberRoom, Position, Room, UserChange},
+    internal,
     state::{Conversation, State},
 };
 
@@ -37,12 +38,18 @@ impl Chat {
 }
 
 impl Seat {
+    /// The room hides the messages up to this position from the seat. Zero if it hides none.
+    pub(crate) fn history_floor(&self, state: &State, room: &Room) -> Position {
+        internal::history_floor(state, &self.ns, room, &self.user, &self.holder.sid)
+    }
+
     /// True if this seat should receive an event addressed to its user, live or in a replay. The event carries the
     /// facts from when it happened, because a grant ends with the membership.
     pub(crate) fn gets_user_event(&self, rights: &Rights, change: &UserChange) -> bool {
         match change {
             UserChange::Joined(MemberRoom::Ordinary { room, is_granted })
-            | UserChange::Left { room: MemberRoom::Ordinary { room, is_granted }, .. } => {
+            | UserChange::Left { room: MemberRoom::Ordinary { room, is_granted }, .. }
+            | UserChange::Muted { room, is_granted, .. } => {
                 let membership = Membership { is_member: true, is_granted: *is_granted, ..Membership::default() };
                 AccessFacts { membership, ..AccessFacts::of_token(rights.in_room(room.as_str())) }.allows(Action::List)
             }

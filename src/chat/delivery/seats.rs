@@ -6,6 +6,7 @@
 //! - Only the [player](crate::chat::delivery::player) adds and removes seats, except for [`Seats::evict_all`].
 
 mod fanout;
+mod hidden_history;
 mod message_changes;
 mod play;
 mod presence;
@@ -44,6 +45,8 @@ use crate::{
 const SEAT_CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Seats checked per batch. A batch blocks the player for about a millisecond.
 const SEAT_SCAN_BATCH: usize = 1000;
+/// Seats whose unread counts or history floors are fetched per read of the state. A read blocks `apply`.
+const SEATS_PER_READ: usize = 250;
 /// A room with this many local seats is *crowded*: its reactions are merged, and `typing` is throttled.
 const CROWDED_ROOM_SEATS_MIN: usize = 101;
 

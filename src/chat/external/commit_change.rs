@@ -41,6 +41,7 @@ impl fmt::Display for ExternalChangeError {
                 "this mid was used for another message; use a new one for each message"
             }
             Self::Refused(Refusal::Forbidden) => "this room is a direct conversation between other users",
+            Self::Refused(Refusal::Conversation) => "this applies only to rooms, not to direct conversations",
             Self::Refused(Refusal::Blocked) => "one user of this direct conversation has blocked the other",
             Self::Refused(Refusal::TooLarge) => "edits have grown this room to twice history.bytes; raise that setting",
             Self::Refused(Refusal::StaleRevision(stored)) => {
@@ -62,16 +63,7 @@ impl fmt::Display for ExternalChangeError {
 impl Chat {
     /// Writes a command to the log, and waits until this node has delivered its effects.
     pub async fn commit_external_change(&self, command: Command) -> Result<AppliedCommand, ExternalChangeError> {
-        let level = command.level();
-        let level_supported = async {
-            while !self.store.cluster_supports(level) {
-                sleep(LEVEL_POLL_INTERVAL).await;
-            }
-        };
-        if timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await.is_err() {
-            return Err(ExternalChangeError::NotKnown(self.nodes_without_level(level)));
-        }
-
+        self.await_level(command.level()).await?;
         let timeout_message =
             "the log is not accepting writes; the change will be applied as soon as there is a quorum";
         let applied = timeout(CHANGE_COMMIT_TIMEOUT, self.store.propose_and_wait(command)).await;
@@ -81,6 +73,16 @@ impl Chat {
             Reply::Refused(refusal) => Err(ExternalChangeError::Refused(*refusal)),
             _ => Ok(applied),
         }
+    }
+
+    pub(crate) async fn await_level(&self, level: Level) -> Result<(), ExternalChangeError> {
+        let level_supported = async {
+            while !self.store.cluster_supports(level) {
+                sleep(LEVEL_POLL_INTERVAL).await;
+            }
+        };
+        let waited = timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await;
+        waited.map_err(|_| ExternalChangeError::NotKnown(self.nodes_without_level(level)))
     }
 
     fn nodes_without_level(&self, level: Level) -> Vec<String> {

@@ -3,6 +3,7 @@
 use moim_raft::{
     access::{AccessFacts, Action},
     command::Room,
+    internal,
     state::{Conversation, State},
 };
 
@@ -10,7 +11,10 @@ use super::EventWorker;
 use crate::{
     chat::wire::{
         payload::EventPayload,
-        refusal::{ChatRefusal, FORBIDDEN_IN_ROOM, READ_ONLY_TOKEN, SESSION_MOVED_REFUSAL, USER_PATTERN_OPENS_NO_ROOM},
+        refusal::{
+            ChatRefusal, FORBIDDEN_IN_ROOM, MUTED_IN_ROOM, READ_ONLY_TOKEN, SESSION_MOVED_REFUSAL,
+            USER_PATTERN_OPENS_NO_ROOM,
+        },
     },
     protocol::EventKind,
 };
@@ -84,7 +88,9 @@ impl EventWorker {
     /// Returns the room if the session may perform `action` in it.
     pub(super) async fn require_access(&self, room: Room, action: Action) -> Result<Room, ChatRefusal> {
         self.check_facts(&room, |facts| Ok(facts.check(action)?)).await?;
-        Ok(room)
+        let is_muted =
+            || self.read_state(|state| internal::mute(state, &self.seat.ns, &room, &self.seat.user).is_some());
+        if action == Action::Write && is_muted() { Err(MUTED_IN_ROOM) } else { Ok(room) }
     }
 
     /// Runs `check` on the seat's current facts. If that fails, waits for the client's earlier commands, because one of

@@ -2,7 +2,8 @@
 
 use moim_raft::{
     Store,
-    command::{Namespace, Position, Refusal, Reply, Room, User},
+    command::{Mute, Namespace, Position, Refusal, Reply, Room, User},
+    internal,
 };
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
@@ -28,6 +29,8 @@ struct JoinAck<'a> {
     users: Option<Vec<User>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    muted: Option<Mute>,
 }
 
 /// The part of a command that its ack repeats.
@@ -46,6 +49,7 @@ impl AckEchoedFields {
         store: &Store,
         budget: &UserBudget,
         ns: &Namespace,
+        user: &User,
         reply: &Reply,
     ) -> Result<Box<RawValue>, ChatRefusal> {
         Ok(match (reply, self) {
@@ -65,6 +69,7 @@ impl AckEchoedFields {
                     room,
                     users: count.is_some().then(|| state.members(ns, room, None, JOIN_ACK_MEMBERS_MAX)),
                     data: server_events::room_data_json(state, ns, room),
+                    muted: internal::mute(state, ns, room, user),
                 }))
             }
             (Reply::Published { position: id, at } | Reply::Edited { message: id, at }, _) => {

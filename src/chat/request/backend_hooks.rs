@@ -181,7 +181,7 @@ impl EventWorker {
 
     fn ack_of_first_attempt(&self, command: &Command, hashes: &[u64]) -> Option<Box<RawValue>> {
         let reply = self.read_state(|state| state.reply_to_retry(command, hashes))?;
-        AckEchoedFields::None.ack_body(&self.chat.store, &self.budget, &self.seat.ns, &reply).ok()
+        AckEchoedFields::None.ack_body(&self.chat.store, &self.budget, &self.seat.ns, &self.seat.user, &reply).ok()
     }
 
     /// Attaches the hashes to a message that was changed, so that a retry of the original is still recognised.

@@ -129,14 +129,14 @@ impl EventWorker {
             return Ok(AcceptedEventAction::Propose(Command::Leave { by, room }, echoed));
         }
 
-        // `Exit` also mutes the room for this session, whereas `UndoEnter` only undoes a session-only join.
+        // `Exit` also silences the room for this session, whereas `UndoEnter` only undoes a session-only join.
         let is_member = || self.read_state(|state| state.is_member(ns, user, &room));
         let command = if payload.mutes_room()? {
             Command::Exit { by, room }
         } else if self.chat.store.cluster_supports(level::ACCESS_RULE) {
             Command::UndoEnter { by, room }
         } else if Conversation::has_room_name_prefix(&room) || is_member() {
-            // Older nodes only know `Exit`, which would mute the room, so the session stays in it.
+            // Older nodes only know `Exit`, which would silence the room, so the session stays in it.
             return Ok(AcceptedEventAction::Acknowledge(json!({ "room": room })));
         } else {
             Command::Exit { by, room }
@@ -224,7 +224,9 @@ impl EventWorker {
         let ns = self.seat.ns.clone();
         let user = self.seat.user.clone();
         let fields = json!({ "room": room });
-        if let Some(newest) = self.read_state(|state| state.newest_message(&ns, &room)) {
+        let (newest, floor) =
+            self.read_state(|state| (state.newest_message(&ns, &room), self.seat.history_floor(state, &room)));
+        if let Some(newest) = newest.filter(|newest| *newest > floor) {
             self.chat.marks.add(ReadMark { ns, user, room, message: id.min(newest) });
         }
         Ok(fields)

@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::EventWorker;
+use super::{EventWorker, store_profile::PresentedProfile};
 use crate::{
-    auth::{AuthMode, KeyRemoval, TokenRefusal},
+    auth::{AuthMode, KeyRemoval, TokenRefusal, claims::InfoSource},
     chat::{
         Chat,
         wire::{
@@ -47,6 +47,7 @@ impl EventWorker {
             TokenRefusal::NoKeys => UNREADABLE_KEYS_REFUSAL,
             why => ChatRefusal::bad_token(why),
         })?;
+        let source = InfoSource::of_token(&token, &identity, self.chat.cluster_time());
         if self.chat.canonical_user_in(&self.seat.ns, identity.user) != self.seat.user {
             return Err(ChatRefusal::bad_token("it belongs to another user, who needs a separate connection"));
         }
@@ -58,9 +59,9 @@ impl EventWorker {
         self.rights = identity.rights;
         self.seat.set_token_expiry_and_key(identity.expires, identity.key);
         self.seat.set_user_info(identity.info.as_deref());
-        let is_guest = false;
+        let profile = PresentedProfile { info: identity.info.as_deref(), source, is_guest: false, is_recovery: false };
         let Seat { holder, ns, user, .. } = &*self.seat;
-        self.chat.store_profile(holder, ns, user, identity.info.as_deref(), is_guest).await;
+        self.chat.store_profile(holder, ns, user, profile).await;
         Ok(json!({ "expires": identity.expires.map(|expires| expires.as_secs()) }))
     }
 

@@ -87,7 +87,9 @@ impl ClusterEventEncoder {
             Kind::Offline { ns, user, since } => {
                 json!({ "ns": ns, "user": user, "since": since.to_string(), "until": position.to_string() })
             }
-            Kind::RoomDeleted { ns, room } => json!({ "ns": ns, "room": room }),
+            Kind::Muted { ns, room, user, mute } => json!({ "ns": ns, "room": room, "user": user, "muted": mute }),
+            Kind::ProfileChanged { ns, user } => json!({ "ns": ns, "user": user }),
+            Kind::RoomDeleted { ns, room } | Kind::RoomChanged { ns, room } => json!({ "ns": ns, "room": room }),
             Kind::UserDeleted(user) => json!({ "user": user }),
             Kind::Attached { ns, user, sid, node, resumed, gap_ms } => {
                 let mut data = json!({ "ns": ns, "user": user, "sid": sid, "node": node_name(node) });

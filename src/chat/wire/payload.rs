@@ -106,9 +106,10 @@ impl<'a> EventPayload<'a> {
         }
     }
 
-    /// The `mute` member of a session-only `leave`, which defaults to true.
+    /// The `silence` member of a session-only `leave`, which defaults to true. `mute` is its older name.
     pub fn mutes_room(&self) -> Result<bool, ChatRefusal> {
-        Ok(self.non_null_field("mute").is_none() || self.strict_bool_field("mute")?)
+        let name = ["silence", "mute"].into_iter().find(|name| self.non_null_field(name).is_some());
+        name.map_or(Ok(true), |name| self.strict_bool_field(name))
     }
 
     pub fn user_field(&self, name: &str) -> Result<Option<User>, ChatRefusal> {
@@ -118,17 +119,25 @@ impl<'a> EventPayload<'a> {
     }
 
     pub fn user_names(&self) -> Result<Option<Vec<User>>, ChatRefusal> {
-        self.names("users", |name| User::new(name))
+        self.list("names", "users' names", |name| User::new(name))
     }
 
     pub(crate) fn room_names(&self) -> Result<Option<Vec<Room>>, ChatRefusal> {
-        self.names("rooms", |name| Room::new(name).map(self.canonical_room))
+        self.list("names", "rooms' names", |name| Room::new(name).map(self.canonical_room))
     }
 
-    fn names<T>(&self, plural_noun: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<Vec<T>>, ChatRefusal> {
-        let Some(json) = self.non_null_field("names") else { return Ok(None) };
-        let invalid =
-            || self.bad_request(format_args!("names is no array of up to {NAMES_PER_QUERY_MAX} {plural_noun}' names"));
+    pub(crate) fn message_ids(&self, field: &str) -> Result<Option<Vec<Position>>, ChatRefusal> {
+        self.list(field, "messages' ids", |id| id.parse().ok())
+    }
+
+    fn list<T>(
+        &self,
+        field: &str,
+        items: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<Vec<T>>, ChatRefusal> {
+        let Some(json) = self.non_null_field(field) else { return Ok(None) };
+        let invalid = || self.bad_request(format_args!("{field} is no array of up to {NAMES_PER_QUERY_MAX} {items}"));
         let raw_names: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| invalid())?;
         if raw_names.len() > NAMES_PER_QUERY_MAX {
             return Err(invalid());

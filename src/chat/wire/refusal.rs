@@ -32,6 +32,7 @@ pub const USER_PATTERN_OPENS_NO_ROOM: ChatRefusal = permanent(
     "a right that begins with @ is for direct messages, and opens no room; send a message with \"to\" and the user's name instead of \"room\"",
 );
 pub const READ_ONLY_TOKEN: ChatRefusal = permanent("forbidden", "this client's token is read-only (moim_readonly)");
+pub(crate) const MUTED_IN_ROOM: ChatRefusal = permanent("muted", "this user is muted in this room, and can only read");
 pub const RECIPIENT_DELETED: ChatRefusal =
     permanent("not_found", "the other user of this conversation is deleted, so nobody would get the message");
 pub const AUTHOR_UNKNOWN: ChatRefusal = permanent(
@@ -190,7 +191,10 @@ impl From<Refusal> for ChatRefusal {
             Refusal::TooManyBlocks => TOO_MANY_BLOCKED_USERS,
             Refusal::RecipientDeleted => RECIPIENT_DELETED,
             Refusal::AuthorUnknown => AUTHOR_UNKNOWN,
+            Refusal::Muted => MUTED_IN_ROOM,
             Refusal::Moved
+            | Refusal::Conversation
+            | Refusal::DataChanged
             | Refusal::UnknownSession
             | Refusal::OtherUser
             | Refusal::TooManySessions

@@ -19,7 +19,10 @@ use serde_json::value::{RawValue, to_raw_value};
 pub use self::message_changes::{
     BackendMetadata, EmojiCounts, ReactionAck, message_change_event, missed_changes_event,
 };
-use self::{message_changes::MessageMetadata, room_summary::SummaryEvent};
+use self::{
+    message_changes::MessageMetadata,
+    room_summary::{HistoryAccess, SummaryEvent},
+};
 use super::{
     custom_fields::with_custom_fields,
     payload::RESERVED_MESSAGE_FIELDS,
@@ -91,6 +94,15 @@ struct MemberCountEvent<'a> {
 struct RoomDataEvent<'a> {
     room: &'a Room,
     data: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<HistoryAccess>,
+}
+
+#[derive(Serialize)]
+struct ProfileEvent<'a> {
+    room: &'a Room,
+    user: &'a User,
+    info: Option<Box<RawValue>>,
 }
 
 #[derive(Serialize)]
@@ -140,8 +152,18 @@ impl EventEncoder {
     }
 
     pub fn encode_room_data(&self, room: &Room, position: Position, data: Option<&str>) -> EventEncodings {
+        self.encode_room_change(room, position, data, None)
+    }
+
+    pub(crate) fn encode_room_change(
+        &self,
+        room: &Room,
+        position: Position,
+        data: Option<&str>,
+        history: Option<HistoryAccess>,
+    ) -> EventEncodings {
         let data = data.and_then(readable_json);
-        self.encode_logged("moim:room", &to_raw_json(&RoomDataEvent { room, data }), position)
+        self.encode_logged("moim:room", &to_raw_json(&RoomDataEvent { room, data, history }), position)
     }
 
     /// Encodes a replayable event twice: with its offset, and without.
@@ -229,6 +251,11 @@ pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {
 pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> EncodedEvent {
     let name = if online { "online" } else { "offline" };
     EncodedEvent::new(name, &[&to_raw_json(&PresenceEvent { room: room.as_str(), user: user.as_str(), seen })])
+}
+
+/// Like [`presence`], this event has no offset.
+pub(crate) fn profile_event(room: &Room, user: &User, info: Option<&str>) -> EncodedEvent {
+    EncodedEvent::new("moim:profile", &[&to_raw_json(&ProfileEvent { room, user, info: info.and_then(readable_json) })])
 }
 
 /// Reports a room's member count, telling the client to fetch the members again.

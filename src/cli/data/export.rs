@@ -26,7 +26,9 @@ use super::{
     restore::open_backup,
 };
 use crate::{
-    admin::export_format::{ExportCounts, ExportHeader, is_header, write_end, write_header, write_record},
+    admin::export_format::{
+        ExportCounts, ExportHeader, is_header, write_end, write_header, write_latest_header, write_record,
+    },
     cli::{CliError, admin_client::AdminConnectionArgs, pluralize, terminal::progress::Progress},
     socketio::invalid_name_message,
 };
@@ -77,9 +79,10 @@ impl ExportCommand {
             None => self.download().await?,
         };
         let source = ExportSource::open(&backup)?;
+        let needs_latest_version = internal::has_level_21_records(&source)?;
 
         for selection in self.selections_to_try() {
-            let mut writer = ExportWriter::new(&output, &backup.about, selection.clone());
+            let mut writer = ExportWriter::new(&output, &backup.about, selection.clone(), needs_latest_version);
             let withheld_texts = internal::write_records(&source, &selection, &mut |record| {
                 writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
             })?;
@@ -150,6 +153,7 @@ struct ExportWriter<'a> {
     out: BufWriter<&'a File>,
     /// The header waits for the first record, so that a selection without records produces no output.
     unwritten_header: Option<ExportHeader>,
+    needs_latest_version: bool,
     records: u64,
     counts: ExportCounts,
     /// Known only if everything is selected.
@@ -158,7 +162,7 @@ struct ExportWriter<'a> {
 }
 
 impl<'a> ExportWriter<'a> {
-    fn new(output: &'a Output, backup: &BackupHeader, selection: ExportSelection) -> Self {
+    fn new(output: &'a Output, backup: &BackupHeader, selection: ExportSelection, needs_latest_version: bool) -> Self {
         let BackupHeader { cluster, position, made_at, counts, .. } = backup;
         Self {
             output,
@@ -170,6 +174,7 @@ impl<'a> ExportWriter<'a> {
                 at: *made_at,
                 selection,
             }),
+            needs_latest_version,
             records: 0,
             counts: ExportCounts::default(),
             progress: (!output.is_shared_with_stderr()).then(Progress::delayed),
@@ -195,7 +200,8 @@ impl<'a> ExportWriter<'a> {
     }
 
     fn write_header_once(&mut self) -> io::Result<()> {
-        self.unwritten_header.take().map_or(Ok(()), |header| write_header(&mut self.out, &header))
+        let write = if self.needs_latest_version { write_latest_header } else { write_header };
+        self.unwritten_header.take().map_or(Ok(()), |header| write(&mut self.out, &header))
     }
 }
 

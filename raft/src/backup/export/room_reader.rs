@@ -44,6 +44,7 @@ impl<'a> RoomReader<'a> {
         while let Some(((ns, room), record)) = self.next_row(&[Table::Rooms as u8], keys::room_from_entry_key)? {
             if filter.selects_room(&ns, &room) {
                 filter.begin_room(&ns, &room, self.read_room_header(&ns, &room, &record)?);
+                self.read_restrictions(&ns, &room, filter)?;
                 self.read_entries(Table::Deletions, &ns, &room, filter)?;
                 self.read_entries(Table::History, &ns, &room, filter)?;
                 self.read_members(&ns, &room, filter)?;
@@ -88,6 +89,19 @@ impl<'a> RoomReader<'a> {
         let writers = rows.iter().filter(|(_, row)| row.has_written).map(|(user, _)| (*user).clone());
         let writers = are_writers_known.then(|| writers.collect());
         Ok(Some(ExportedConversation { users, guests, writers }))
+    }
+
+    /// These precede the messages and members, so that an interrupted import leaves no room unrestricted.
+    fn read_restrictions(&mut self, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
+        if let Some(since) = self.next_value(&keys::per_room_key(Table::HiddenHistories, ns, room))? {
+            filter.push_room_item(RoomItem::HiddenHistory(since))?;
+        }
+        let mutes_prefix = keys::per_room_key(Table::Mutes, ns, room);
+        let user_of = |key: &[u8]| User::new(keys::last_text_in_key(&mutes_prefix, key)?);
+        while let Some((user, mute)) = self.next_row(&mutes_prefix, user_of)? {
+            filter.push_room_item(RoomItem::Mute(user, mute))?;
+        }
+        Ok(())
     }
 
     fn read_entries(&mut self, table: Table, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {

@@ -146,6 +146,7 @@ impl<'a> RecordFilter<'a> {
                 self.select_ban_if_any(user);
                 selects(&self.selection.user, user)
             }
+            RoomItem::Mute(user, _) => selects(&self.selection.user, user),
             _ => self.selection.user.is_none(),
         };
         if is_selected { self.write_in_room(item) } else { Ok(()) }
@@ -156,7 +157,7 @@ impl<'a> RecordFilter<'a> {
         let concerns_room = |selected: &Room| match &item {
             UserItem::Grant(room) | UserItem::ReadMark { room, .. } => room == selected,
             UserItem::Block(other) => is_in_conversation(user) && is_in_conversation(other),
-            UserItem::Profile { .. } => false,
+            UserItem::Profile { .. } | UserItem::OperatorProfile(_) => false,
         };
         let is_selected = selects(&self.selection.ns, ns)
             && selects(&self.selection.user, user)

@@ -65,7 +65,7 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let session = self.session_if_allowed(by, room, Action::Write)?;
         let ns = &session.ns;
-        let old = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
+        let old = self.visible_message(&session, room, message).ok_or(Refusal::NotFound)?;
         if old.user != session.user {
             return Err(Refusal::NotAuthor);
         }
@@ -156,7 +156,10 @@ impl State {
         let ns = &session.ns;
         if let Some(entry) = self.message(ns, room, message) {
             if entry.user != session.user {
-                return Err(Refusal::NotAuthor);
+                // A hidden message is treated like one that never existed.
+                return self
+                    .visible_message(&session, room, message)
+                    .map_or(Ok(Reply::Done), |_| Err(Refusal::NotAuthor));
             }
             return self.delete_room_entries(ns, room, &[message], effects);
         }

@@ -1,7 +1,7 @@
 //! Publishes messages, by appending entries to a room's history.
 
 use crate::{
-    access::{Action, TokenRights},
+    access::Action,
     command::{Effect, MessageContent, Namespace, Refusal, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch, User},
     keys::{self, Table},
     level,
@@ -30,7 +30,7 @@ impl State {
             room,
             &session.user,
             content,
-            |state| state.access_facts(&session, room, TokenRights::ALL).check(Action::Send),
+            |state| state.check_access(&session, room, Action::Send),
             effects,
         )
     }

@@ -144,6 +144,7 @@ impl State {
         budget -= self.remove_entered_sessions(ns, room, &mut record, &members, budget, effects);
         budget -= self.remove_silences_of_room(ns, room, budget);
         budget -= self.remove_former_members(ns, room, budget);
+        budget -= self.remove_mutes_of_room(ns, room, budget);
 
         let any_entry = |_: &Self, _: &EntryTrimInfo| true;
         self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut budget, any_entry);
@@ -230,6 +231,14 @@ impl State {
         sids.len()
     }
 
+    fn remove_mutes_of_room(&mut self, ns: &Namespace, room: &Room, limit: usize) -> usize {
+        let users: Vec<User> = self.mutes_after(ns, room, None).take(limit).map(|(user, _)| user).collect();
+        for user in &users {
+            self.delete_mute(ns, room, user);
+        }
+        users.len()
+    }
+
     fn remove_former_members(&mut self, ns: &Namespace, room: &Room, limit: usize) -> usize {
         let leave_index = keys::room_entries_key_prefix(Table::LeaveIndex, ns, room);
         let leaves: Vec<(KeyBytes, User)> = self
@@ -282,11 +291,17 @@ impl State {
         let mut room_budget = if self.cluster_supports(level::BOUNDED_WORK) { DELETE_BATCH_ROWS } else { usize::MAX };
         for ns in self.namespaces_of_user(user) {
             self.delete_memberships(&ns, user, &mut room_budget, effects);
+            for room in self.muted_rooms(&ns, user, room_budget) {
+                room_budget -= 1;
+                self.delete_mute(&ns, &room, user);
+                self.update_room(&ns, &room, |_| {});
+            }
             if room_budget == 0 {
                 return Ok(Reply::Unfinished);
             }
             self.kv.delete(&keys::dropped_spans_key(&ns, user));
             self.kv.delete(&keys::per_user_key(Table::Blocks, &ns, user));
+            self.kv.delete(&keys::per_user_key(Table::OperatorProfiles, &ns, user));
             self.remove_from_conversations(&ns, user, &mut conversation_budget, effects);
         }
         self.delete_all_mids(user);

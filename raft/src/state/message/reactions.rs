@@ -162,7 +162,7 @@ impl State {
         let session = self.session_if_allowed(by, room, Action::Write)?;
         let ns = &session.ns;
         let user = &session.user;
-        let entry = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
+        let entry = self.visible_message(&session, room, message).ok_or(Refusal::NotFound)?;
         let is_closed = self.room_change_counts(ns, room).is_some_and(|record| message <= record.closed);
         if is_closed {
             return Err(Refusal::TooManyReactions);

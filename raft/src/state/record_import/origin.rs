@@ -38,7 +38,7 @@ impl RoomOrigin {
 }
 
 impl State {
-    pub(super) fn room_origin(&self, ns: &Namespace, room: &Room) -> Option<RoomOrigin> {
+    pub(in crate::state) fn room_origin(&self, ns: &Namespace, room: &Room) -> Option<RoomOrigin> {
         self.get_row(&keys::per_room_key(Table::RoomOrigins, ns, room))
     }
 

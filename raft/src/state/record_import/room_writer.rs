@@ -118,9 +118,29 @@ impl<'a> RoomWriter<'a> {
                 Ok(self.add_tombstone(&RoomEntry { position, at, user: User::SERVER, what }))
             }
             RoomItem::ImportKeys(ref keys) => Ok(self.add_import_keys(keys)),
+            RoomItem::HiddenHistory(since) => Ok(self.hide_history(since)),
+            RoomItem::Mute(ref user, mute) => {
+                let Self { state, effects, ns, room, .. } = self;
+                let is_new = state.conversation(ns, room).is_none() && state.mute(ns, room, user).is_none();
+                Ok(is_new && state.replace_mute(ns, room, user, Some(mute), effects))
+            }
             // Only a single user's export has these. A room's reactions arrive with its messages.
             RoomItem::Reaction { .. } => Ok(false),
         }
+    }
+
+    /// The joins that the room already has are moved to now, because they would be compared with another cluster's
+    /// positions. The exported joins follow, and replace them.
+    fn hide_history(&mut self, since: Position) -> bool {
+        let Self { state, effects, ns, room, .. } = self;
+        if state.conversation(ns, room).is_some() || state.history_hidden_since(ns, room) == Some(since) {
+            return false;
+        }
+        for user in state.members(ns, room, None, usize::MAX) {
+            state.put_row(keys::room_member_key(ns, room, &user), &member_since(state.position));
+        }
+        state.store_history_hidden_since(ns, room, Some(since), effects);
+        true
     }
 
     fn add_message(&mut self, message: &ExportedMessage) -> Result<bool, RecordRefusal> {
@@ -201,11 +221,7 @@ impl<'a> RoomWriter<'a> {
         match state.add_membership_rows(ns, user, room, joined, effects) {
             Ok(true) => record.members += 1,
             // The user has already joined in this cluster. The exported join wins, because unread messages begin there.
-            Ok(false) => {
-                let spans =
-                    MembershipSpans { spans: vec![MembershipSpan { joined, left: None }], dropped: Position(0) };
-                state.put_row(keys::room_member_key(ns, room, user), &spans);
-            }
+            Ok(false) => state.put_row(keys::room_member_key(ns, room, user), &member_since(joined)),
             Err(Refusal::TooManyRooms) => return Err(RecordRefusal::TooManyRooms),
             // The only other refusal is for a user who was deleted from this conversation.
             Err(_) => return Ok(false),
@@ -255,6 +271,10 @@ impl<'a> RoomWriter<'a> {
         state.reread_oldest_entry(ns, room, &mut record.trim_counters_mut());
         state.put_room(ns, room, &record);
     }
+}
+
+fn member_since(joined: Position) -> MembershipSpans {
+    MembershipSpans { spans: vec![MembershipSpan { joined, left: None }], dropped: Position(0) }
 }
 
 fn history_entry(message: &ExportedMessage) -> RoomEntry {

@@ -1,4 +1,5 @@
-//! The part of a replay that is about other members: their presence, visibility and read marks. Added in level 8.
+//! The part of a replay that is about other members: their presence, profiles, visibility and read marks. Added in
+//! level 8.
 //!
 //! Invariants:
 //! - Only the last change of each kind is replayed, and only for rooms that the session is still subscribed to. A
@@ -34,6 +35,11 @@ pub enum MemberNotice {
     /// The client must request the room's members again. `members` is their number.
     Outdated {
         members: u64,
+    },
+    /// `info` is the JSON that others now see of the user.
+    Profile {
+        user: User,
+        info: Option<String>,
     },
 }
 
@@ -75,6 +81,10 @@ impl State {
         let rooms_with_presence = rooms.iter().filter(|room| room.members <= self.limits.presence_limit);
         let by_name: BTreeMap<&str, MissedRoom> = rooms_with_presence.map(|room| (room.name.as_str(), *room)).collect();
         collector.add_presence_changes(&by_name);
+        let own_profile_changed = self.profile_version(&session.ns, &session.user).changed;
+        for room in by_name.values() {
+            collector.add_profile(*room, &session.user, own_profile_changed);
+        }
         if with_receipts {
             let rooms_with_receipts = rooms.into_iter().filter(|room| self.has_receipts(&session.ns, room.name));
             collector.scan_members(rooms_with_receipts, NoticeCollector::add_receipt);
@@ -133,16 +143,41 @@ impl NoticeCollector<'_> {
         }
     }
 
-    fn add_presence(&mut self, room: MissedRoom, user: &User, at: Position) {
+    /// `last_change` is that of the user's presence or profile, whichever came later.
+    fn add_presence(&mut self, room: MissedRoom, user: &User, last_change: Position) {
         let state = self.state;
         let ns = &self.session.ns;
-        let was_member = || state.joined_at(ns, user, room.name).is_some_and(|joined| joined < at);
-        if at > room.since && was_member() && state.is_visible_in(ns, room.name, user) {
+        if last_change <= room.since {
+            return;
+        }
+        let profile_changed = state.profile_version(ns, user).changed;
+        self.add_profile(room, user, profile_changed);
+        let at = if profile_changed == last_change {
+            state.presence_since(ns, user).unwrap_or_default()
+        } else {
+            last_change
+        };
+        if self.was_announced(room, user, at) {
             let online = state.is_online(ns, user);
             let last_seen = state.profile(ns, user).and_then(|profile| profile.seen);
             let seen = if online { None } else { last_seen };
             self.add_if_missed(room, at, MemberNotice::Presence { user: user.clone(), online, seen });
         }
+    }
+
+    fn add_profile(&mut self, room: MissedRoom, user: &User, at: Position) {
+        if self.was_announced(room, user, at) {
+            let info = self.state.public_info(&self.session.ns, user);
+            self.add_if_missed(room, at, MemberNotice::Profile { user: user.clone(), info });
+        }
+    }
+
+    /// True if the room was notified of the user's change at this position, and the session may have missed that.
+    fn was_announced(&self, room: MissedRoom, user: &User, at: Position) -> bool {
+        let ns = &self.session.ns;
+        at > room.since
+            && self.state.joined_at(ns, user, room.name).is_some_and(|joined| joined < at)
+            && self.state.is_visible_in(ns, room.name, user)
     }
 
     fn add_receipt(&mut self, room: MissedRoom, user: &User) {

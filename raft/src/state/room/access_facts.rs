@@ -33,12 +33,20 @@ impl State {
         action: Action,
     ) -> Result<Session, Refusal> {
         let session = self.session_at_epoch(by)?;
+        self.check_access(&session, room, action).map(|()| session)
+    }
+
+    pub(in crate::state) fn check_access(&self, session: &Session, room: &Room, action: Action) -> Result<(), Refusal> {
         let facts = match action {
             // With all rights, these two do not depend on the membership, and reading it would slow joins.
             Action::Join | Action::Enter => self.room_facts(&session.ns, room, &session.user),
-            _ => self.access_facts(&session, room, TokenRights::ALL),
+            _ => self.access_facts(session, room, TokenRights::ALL),
         };
-        facts.check(action).map(|()| session)
+        facts.check(action)?;
+        match action {
+            Action::Send | Action::Write | Action::Delete => self.refuse_muted(&session.ns, room, &session.user),
+            _ => Ok(()),
+        }
     }
 
     /// True if the room's other readers can see this user's presence, profile and read mark.

@@ -174,6 +174,12 @@ impl State {
         if has_ended && self.cluster_supports(level::ACCESS_RULE) { Err(Refusal::NotFound) } else { Ok(()) }
     }
 
+    /// Refuses a current or ended conversation.
+    pub(super) fn refuse_conversation(&self, ns: &Namespace, room: &Room) -> Result<(), Refusal> {
+        self.refuse_ended_conversation(ns, room)?;
+        if self.conversation(ns, room).is_some() { Err(Refusal::Conversation) } else { Ok(()) }
+    }
+
     pub(super) fn delete_conversation(&mut self, ns: &Namespace, room: &Room) {
         let Some(conversation) = self.conversation(ns, room) else { return };
         self.kv.delete(&keys::per_room_key(Table::Conversations, ns, room));

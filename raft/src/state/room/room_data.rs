@@ -7,8 +7,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{Effect, Namespace, Position, Refusal, Reply, Room},
+    command::{ClusterEventKind, Effect, Namespace, Position, Refusal, Reply, Room},
     keys::{self, Table},
+    level,
     state::State,
 };
 
@@ -38,7 +39,14 @@ impl State {
             // Storing the unchanged record creates the room, or deletes it if only its data was keeping it.
             self.update_room(ns, room, |_| {});
             effects.push(Effect::RoomData { ns: ns.clone(), room: room.clone(), data: data.json });
+            self.report_room_change(ns, room);
         }
         Ok(Reply::Done)
+    }
+
+    pub(super) fn report_room_change(&mut self, ns: &Namespace, room: &Room) {
+        if self.cluster_supports(level::CONDITIONAL_ROOM_DATA) {
+            self.event_facts.events.push(ClusterEventKind::RoomChanged { ns: ns.clone(), room: room.clone() });
+        }
     }
 }

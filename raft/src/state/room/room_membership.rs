@@ -308,7 +308,9 @@ impl State {
         }
         let changes = self.room_change_counts(ns, room).unwrap_or_default();
         let has_tombstones_or_data = changes.deletions > 0 || self.room_data(ns, room).json.is_some();
-        if has_tombstones_or_data {
+        let has_restrictions =
+            || self.history_hidden_since(ns, room).is_some() || self.mutes_after(ns, room, None).next().is_some();
+        if has_tombstones_or_data || has_restrictions() {
             return self.put_row(keys::room_row_key(ns, room), record);
         }
         self.delete_room_records(ns, room);
@@ -326,6 +328,7 @@ impl State {
             Table::RoomChanges,
             Table::DeletedMemberEvents,
             Table::RoomData,
+            Table::HiddenHistories,
             Table::RoomOrigins,
         ] {
             self.kv.delete(&keys::per_room_key(table, ns, room));

@@ -1,4 +1,4 @@
-//! Silenced (muted) rooms: rooms that one session has exited while its user stays a member. Added in level 3.
+//! Silenced rooms: rooms that one session has exited while its user stays a member. Added in level 3.
 //!
 //! Invariants:
 //! - A silenced session receives nothing from the room. The silence ends when that session joins or enters the room, or

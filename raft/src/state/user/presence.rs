@@ -119,7 +119,7 @@ impl State {
     /// Adds an event for the backend, unless the session is a worker's.
     fn report_presence_to_backend(&mut self, session: &Session, event: ClusterEventKind) {
         if self.has_events(&session.sid, &session.user) {
-            self.event_facts.presence.push(event);
+            self.event_facts.events.push(event);
         }
     }
 
@@ -147,7 +147,7 @@ impl State {
     }
 
     /// Position where the user last went online or offline. `None` if that was before level 12, or never.
-    pub(super) fn presence_since(&self, ns: &Namespace, user: &User) -> Option<Position> {
+    pub(in crate::state) fn presence_since(&self, ns: &Namespace, user: &User) -> Option<Position> {
         self.get_row(&keys::per_user_key(Table::PresenceSince, ns, user))
     }
 

@@ -1,4 +1,5 @@
-//! Stores the position of each user's last presence change, for replays. Added in level 8.
+//! Stores the position of each user's last presence change, for replays. Added in level 8. Since level 21, a change
+//! of its profile counts too.
 //!
 //! Invariant: a user has one row and one index row, so a change costs the same for any number of rooms. They exist from
 //! the first change that a room was notified of, until the user has neither a session nor a room.
@@ -43,7 +44,7 @@ impl State {
         }
     }
 
-    /// Position of the user's last `online` or `offline`, if it can be replayed.
+    /// Position of the user's last `online`, `offline` or change of profile, if it can be replayed.
     pub fn last_presence_change(&self, ns: &Namespace, user: &User) -> Option<Position> {
         self.get_row(&keys::per_user_key(Table::PresenceChanges, ns, user))
     }

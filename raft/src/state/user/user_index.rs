@@ -18,13 +18,15 @@ use crate::{
 };
 
 /// Tables whose keys begin with a namespace and a user, in key order. A user's other rows never outlive these.
-pub(in crate::state) const INDEXED_TABLES: [u8; 6] = [
+pub(in crate::state) const INDEXED_TABLES: [u8; 8] = [
     Table::UserSessions as u8,
     Table::FormerMembers as u8,
     Table::JoinedRooms as u8,
     Table::UserPairs as u8,
     Table::UserConversations as u8,
     Table::Blocks as u8,
+    Table::OperatorProfiles as u8,
+    Table::UserMutes as u8,
 ];
 pub(crate) const USER_INDEX_BACKFILL_ROW: &str = "user index";
 const BACKFILL_ROWS_PER_BATCH: usize = 128;
@@ -37,11 +39,13 @@ pub(crate) enum UserIndexBackfill {
 }
 
 impl State {
-    /// Namespaces where the user may have a session, a current or former room, a conversation or a block, sorted.
+    /// Namespaces where the user may have a session, a current or former room, a conversation, a block, a mute or an
+    /// operator's profile, sorted.
     pub fn namespaces_of_user(&self, user: &User) -> Vec<Namespace> {
         if self.user_index_backfill() != UserIndexBackfill::Done {
             // Without a complete index, return every namespace that is in use.
-            return self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions, Table::Blocks], None).collect();
+            let tables = [Table::Rooms, Table::UserSessions, Table::Blocks, Table::OperatorProfiles];
+            return self.namespaces_in_tables(&tables, None).collect();
         }
         self.last_texts_of_keys(&keys::user_namespaces_key_prefix(user)).filter_map(Namespace::new).collect()
     }
@@ -98,6 +102,8 @@ impl State {
         let has_rows = |table| self.kv.scan(&keys::per_user_key(table, ns, user)).next().is_some();
         // The first check covers the three indexed tables that are not listed here.
         self.is_user_known_in_namespace(ns, user)
-            || [Table::FormerMembers, Table::UserPairs, Table::Blocks].into_iter().any(has_rows)
+            || [Table::FormerMembers, Table::UserPairs, Table::Blocks, Table::OperatorProfiles, Table::UserMutes]
+                .into_iter()
+                .any(has_rows)
     }
 }

@@ -58,7 +58,7 @@ impl RandomHistoryRun {
         let (message_room, message) = self.pick(&recent);
         let text = self.rng.below(1000).to_string();
         let one_in_three = self.rng.below(3) == 0;
-        let command = match self.rng.below(40) {
+        let command = match self.rng.below(44) {
             0..6 => Command::Join { by, room: any_room },
             6 => Command::Leave { by, room: any_room },
             7..16 => Command::Publish { by, room: any_room, text, mid: None },
@@ -93,6 +93,19 @@ impl RandomHistoryRun {
             },
             38 if one_in_three => Command::DeleteRoom { ns: test_ns(), room: any_room },
             38 => Command::Close(by),
+            39 => Command::Mute {
+                ns: test_ns(),
+                room: any_room,
+                user: test_user(other),
+                for_ms: one_in_three.then_some(1),
+            },
+            40 if one_in_three => Command::ExpireMutes,
+            40 => Command::Unmute { ns: test_ns(), room: any_room, user: test_user(other) },
+            41 => Command::HideHistory { ns: test_ns(), room: any_room, is_hidden: !one_in_three },
+            42 => {
+                let profiles = vec![(test_user(other), (!one_in_three).then_some(text))];
+                Command::SetProfiles { ns: test_ns(), profiles }
+            }
             _ => {
                 self.advance_clock(3 * DAY_MS);
                 Command::Sweep(self.driver.stale_rooms())
@@ -231,6 +244,9 @@ fn run_random_history(seed: u64, checks: &mut CheckCounts) {
 fn assert_no_rows_outlive_the_users(mut run: RandomHistoryRun, seed: u64) {
     for name in USER_NAMES {
         run.apply_and_compare_with_reloaded(Command::DeleteUser { user: test_user(name) });
+    }
+    for room in run.rooms() {
+        run.apply_and_compare_with_reloaded(Command::HideHistory { ns: test_ns(), room, is_hidden: false });
     }
     let past_history_ttl = 8 * DAY_MS;
     run.driver.stamp += past_history_ttl;

@@ -1,9 +1,12 @@
 //! Tests of importing an export: records keep their positions, histories are never merged, and counts stay correct.
 //! An export is imported in one or more *parts*.
 
-use moim_raft::command::{
-    ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,
-    RecordImportOutcome, RecordRefusal, RoomItem, UserItem,
+use moim_raft::{
+    command::{
+        ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,
+        RecordImportOutcome, RecordRefusal, RoomItem, UserItem,
+    },
+    internal,
 };
 
 use super::*;
@@ -179,6 +182,23 @@ fn with_grant(mut export: RecordImport) -> RecordImport {
         item: UserItem::Grant(test_room("r")),
     });
     export
+}
+
+#[test]
+fn hidden_history_stays_hidden_from_those_who_arrived_before_its_import() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let [alice, bob, cy] = ["alice", "bob", "cy"].map(|name| s.open_session(name, name));
+    s.join(&alice, "r");
+    s.join(&bob, "r");
+    s.enter(&cy, "r");
+    let items = [RoomItem::HiddenHistory(Position(102)), message(101), message(104), member("alice", 103)];
+    import(&mut s, export(&items));
+    let readable = |name, by: &SessionEpoch| {
+        let floor = internal::history_floor(&s.state, &test_ns(), &test_room("r"), &test_user(name), &by.sid);
+        [101, 104].map(|id| Position(id) > floor)
+    };
+    assert_eq!(readable("alice", &alice), [false, true], "the exported join counts");
+    assert_eq!([readable("bob", &bob), readable("cy", &cy)], [[false; 2]; 2]);
 }
 
 #[test]

@@ -25,6 +25,9 @@ pub fn assert_user_index_is_exact(state: &State) {
         table::USER_CONVERSATIONS,
         table::BLOCKS,
         table::PROFILES,
+        table::OPERATOR_PROFILES,
+        table::PROFILE_VERSIONS,
+        table::USER_MUTES,
     ];
     assert_eq!(indexed, name_pairs_in(&user_tables));
 }

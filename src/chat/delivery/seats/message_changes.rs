@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use moim_raft::command::{MessageChange, Namespace, Position, ReadMark, Room, User};
+use moim_raft::{
+    command::{MessageChange, Namespace, Position, ReadMark, Room, User},
+    internal::changed_message,
+};
 
 use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, Seats};
 use crate::session::seat::{MergeableReaction, Seat};
@@ -24,8 +27,10 @@ impl Seats {
             MessageChange::Reacted { cause: Some(cause), .. } => Some(&cause.user),
             _ => None,
         };
-        let (reactor_seats, others): (Vec<Arc<Seat>>, _) =
-            self.in_room(ns, room).into_iter().partition(|seat| Some(&seat.user) == reactor);
+        let (reactor_seats, others): (Vec<Arc<Seat>>, _) = self
+            .readers_of(ns, room, changed_message(change))
+            .into_iter()
+            .partition(|seat| Some(&seat.user) == reactor);
         let is_crowded = reactor_seats.len() + others.len() >= CROWDED_ROOM_SEATS_MIN;
         let encode = |change: &MessageChange| self.encoder.encode_message_change(room, at, change, WITHOUT_MINE);
         if !reactor_seats.is_empty() {
@@ -58,7 +63,7 @@ impl Seats {
         fanout: &mut FanoutWriter,
     ) {
         let mut by_own_emojis: BTreeMap<Option<&Vec<String>>, Vec<Arc<Seat>>> = BTreeMap::new();
-        for seat in self.in_room(ns, room) {
+        for seat in self.readers_of(ns, room, changed_message(&change)) {
             by_own_emojis.entry(remaining.get(&seat.user)).or_default().push(seat);
         }
         for (mine, seats) in by_own_emojis {
@@ -76,7 +81,9 @@ impl Seats {
     ) {
         if self.has_receipts {
             let event = self.encoder.encode_receipt(&room, position, &user, message);
-            fanout.write_non_message(self.in_room_except(&ns, &room, &user), &event);
+            let mut seats = self.readers_of(&ns, &room, message);
+            seats.retain(|seat| seat.user != user);
+            fanout.write_non_message(seats, &event);
         }
     }
 }

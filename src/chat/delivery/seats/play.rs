@@ -15,7 +15,10 @@ use super::{
 use crate::{
     chat::{
         delivery::message_trace,
-        wire::server_events::{self, room_summary::SummaryEvent},
+        wire::server_events::{
+            self,
+            room_summary::{HistoryAccess, SummaryEvent},
+        },
     },
     session::seat::{Seat, SeatBounds},
 };
@@ -32,6 +35,7 @@ impl Seats {
             Effect::Presence { ns, user, rooms, online, seen } => {
                 self.play_presence(&ns, rooms, &user, online, seen, fanout)
             }
+            Effect::Profile { ns, user, rooms, info } => self.play_profile(&ns, rooms, &user, info.as_deref(), fanout),
             Effect::Changed { ns, room, position: changed_at, change } => {
                 self.play_message_change(&ns, &room, changed_at, &change, fanout)
             }
@@ -54,7 +58,11 @@ impl Seats {
                 fanout.write_without_offset(self.in_room_except(&ns, &room, &user), &event);
             }
             Effect::RoomData { ns, room, data } => {
-                let event = self.encoder.encode_room_data(&room, position, data.as_deref());
+                let history = self
+                    .store
+                    .as_ref()
+                    .and_then(|store| store.read(|state| HistoryAccess::if_limited(state, &ns, &room)));
+                let event = self.encoder.encode_room_change(&room, position, data.as_deref(), history);
                 fanout.write_non_message(self.in_room(&ns, &room), &event);
             }
             Effect::Seated(attached) if attached.node == self.node => self.add_seat(position, attached),

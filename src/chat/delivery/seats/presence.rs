@@ -1,4 +1,4 @@
-//! Plays presence changes, within the [budget](crate::chat::delivery::presence_budget).
+//! Plays changes of presence and profiles, within the [budget](crate::chat::delivery::presence_budget).
 //!
 //! Invariant: offsets are [marked](crate::session::offsets) from the first deferred change until the last room has been
 //! announced. A message may move a client's offset past a deferred change, and the replay would then omit it.
@@ -11,7 +11,10 @@ use moim_raft::{
 };
 
 use super::{FanoutWriter, Seats, fanout::write_cost};
-use crate::chat::wire::server_events;
+use crate::{chat::wire::server_events, socketio::EncodedEvent};
+
+/// A profile costs as much as one presence event, plus another for each part of this size.
+const PRESENCE_EVENT_BYTES: usize = 128;
 
 impl Seats {
     pub(super) fn play_presence(
@@ -23,8 +26,32 @@ impl Seats {
         seen: Option<Stamp>,
         fanout: &mut FanoutWriter,
     ) {
+        let weight = 1;
+        self.write_within_budget(ns, rooms, weight, |room| server_events::presence(room, user, online, seen), fanout);
+    }
+
+    pub(super) fn play_profile(
+        &self,
+        ns: &Namespace,
+        rooms: Vec<Room>,
+        user: &User,
+        info: Option<&str>,
+        fanout: &mut FanoutWriter,
+    ) {
+        let weight = 1 + (info.map_or(0, str::len) / PRESENCE_EVENT_BYTES) as u64;
+        self.write_within_budget(ns, rooms, weight, |room| server_events::profile_event(room, user, info), fanout);
+    }
+
+    fn write_within_budget(
+        &self,
+        ns: &Namespace,
+        rooms: Vec<Room>,
+        weight: u64,
+        encode: impl Fn(&Room) -> EncodedEvent,
+        fanout: &mut FanoutWriter,
+    ) {
         let costs = rooms.into_iter().map(|room| {
-            let cost = write_cost(self.count_in_room(ns, &room));
+            let cost = weight * write_cost(self.count_in_room(ns, &room));
             ((ns.clone(), room), cost)
         });
         let local_rooms = costs.filter(|(_, cost)| *cost > 0).collect();
@@ -33,7 +60,7 @@ impl Seats {
             self.encoder.set_presence_deferred(true);
         }
         for (_, room) in admitted {
-            fanout.write_without_offset(self.in_room(ns, &room), &server_events::presence(&room, user, online, seen));
+            fanout.write_without_offset(self.in_room(ns, &room), &encode(&room));
         }
     }
 

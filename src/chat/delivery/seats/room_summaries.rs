@@ -7,14 +7,11 @@ use moim_raft::{
     state::RoomName,
 };
 
-use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, Seats};
+use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, SEATS_PER_READ, Seats};
 use crate::{
-    chat::wire::server_events::room_summary::{LastMessage, RoomSummary, SummaryEvent},
+    chat::wire::server_events::room_summary::{HistoryAccess, LastMessage, RoomSummary, SummaryEvent},
     session::seat::Seat,
 };
-
-/// How many seats' unread counts are fetched per read of the state. A read blocks `apply`.
-const UNREAD_COUNT_BATCH: usize = 250;
 
 impl Seats {
     /// Plays a read mark to the user's seats, including sessions that left the room individually and may still list it.
@@ -34,7 +31,7 @@ impl Seats {
         command_position: Position,
         fanout: &mut FanoutWriter,
     ) {
-        let seats = self.in_room(ns, event.room);
+        let seats = self.readers_of(ns, event.room, event.message);
         let has_later_deletion = || {
             self.store
                 .as_ref()
@@ -69,13 +66,13 @@ impl Seats {
     /// Sends `moim:expired` to the next queued room. Returns how long to pause afterwards.
     pub(crate) fn announce_next_expiry(&self, played: Position, fanout: &mut FanoutWriter) -> Duration {
         let Some(((ns, room), floor)) = self.expiries.lock().pop() else { return Duration::ZERO };
-        let seats = self.in_room(&ns, &room);
+        let seats = self.readers_of(&ns, &room, floor);
         let pause = self.expiries.lock().pause_after(seats.len());
         self.write_with_summaries(&ns, SummaryEvent::expired(&room, floor, played), seats, fanout);
         pause
     }
 
-    /// Writes an event to each seat with its user's summary. Seats with the same unread count share one encoding.
+    /// Writes an event to each seat with its user's summary. Seats with the same summary share one encoding.
     fn write_with_summaries(
         &self,
         ns: &Namespace,
@@ -88,21 +85,23 @@ impl Seats {
             return fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, None));
         };
 
-        let mut by_unread: BTreeMap<Option<usize>, Vec<Arc<Seat>>> = BTreeMap::new();
+        let mut by_summary: BTreeMap<(Option<usize>, bool), Vec<Arc<Seat>>> = BTreeMap::new();
         let mut last_message = None;
-        for batch in seats.chunks(UNREAD_COUNT_BATCH) {
+        for batch in seats.chunks(SEATS_PER_READ) {
             let users: Vec<&User> = batch.iter().map(|seat| &seat.user).collect();
-            let counts = store.read(|state| {
+            store.read(|state| {
                 last_message = LastMessage::read(state, ns, room, position);
-                state.unread_counts_at(ns, room, position, &users)
+                let is_hiding = HistoryAccess::if_limited(state, ns, room).is_some();
+                for (seat, unread) in batch.iter().zip(state.unread_counts_at(ns, room, position, &users)) {
+                    let is_visible = |last: &LastMessage| !is_hiding || last.is_above(seat.history_floor(state, room));
+                    let sees_last = last_message.as_ref().is_some_and(is_visible);
+                    by_summary.entry((unread, sees_last)).or_default().push(seat.clone());
+                }
             });
-            for (seat, unread) in batch.iter().zip(counts) {
-                by_unread.entry(unread).or_default().push(seat.clone());
-            }
         }
 
-        for (unread, seats) in by_unread {
-            let summary = unread.map(|unread| RoomSummary { unread, last: last_message.clone() });
+        for ((unread, sees_last), seats) in by_summary {
+            let summary = unread.map(|unread| RoomSummary { unread, last: last_message.clone().filter(|_| sees_last) });
             fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, summary));
         }
     }

@@ -41,6 +41,16 @@ enum HistoryRange {
 }
 
 impl HistoryRange {
+    /// Moves the start of a forward scan up to `floor`.
+    fn above(self, floor: Position) -> Self {
+        match self {
+            Self::Between { after, before } => Self::Between { after: after.map(|after| after.max(floor)), before },
+            Self::One(id) => Self::One(id),
+            Self::Around(id) => Self::Around(id.max(floor)),
+            Self::Since(since) => Self::Since(since.max(floor)),
+        }
+    }
+
     /// Lowers `limit` if that many messages would exceed [`PAGE_BYTES_MAX`].
     fn page_size(self, state: &State, ns: &Namespace, room: &Room, limit: usize) -> usize {
         const END: Position = Position(u64::MAX);
@@ -200,8 +210,9 @@ struct UnencodedPage {
 
 impl UnencodedPage {
     fn read(state: &State, seat: &Seat, room: &Room, request: HistoryRequest) -> Self {
-        let limit = request.range.page_size(state, &seat.ns, room, request.limit);
-        let reader = PageReader { state, ns: &seat.ns, room, user: &seat.user, limit };
+        let floor = seat.history_floor(state, room);
+        let limit = request.range.above(floor).page_size(state, &seat.ns, room, request.limit);
+        let reader = PageReader { state, ns: &seat.ns, room, user: &seat.user, limit, floor };
         match request.range {
             HistoryRange::Between { after, before } => reader.between(after, before),
             HistoryRange::One(id) => reader.one(id),
@@ -232,6 +243,8 @@ struct PageReader<'a> {
     room: &'a Room,
     user: &'a User,
     limit: usize,
+    /// The messages up to this position are hidden from the user, who sees them as expired.
+    floor: Position,
 }
 
 impl PageReader<'_> {
@@ -265,7 +278,8 @@ impl PageReader<'_> {
     }
 
     fn since(&self, since: Position) -> UnencodedPage {
-        let changes = self.state.room_changes_since(self.ns, self.room, since, self.limit);
+        let mut changes = self.state.room_changes_since(self.ns, self.room, since.max(self.floor), self.limit);
+        changes.deleted.retain(|id| *id > self.floor);
         let newest_dropped = self.newest_dropped_id();
         let page = HistoryPage {
             deleted: Some(changes.deleted.iter().map(Position::to_string).collect()),
@@ -280,12 +294,21 @@ impl PageReader<'_> {
 
     /// The messages between two ids, oldest first, and whether there are more than `limit`.
     fn scan(&self, after: Option<Position>, before: Option<Position>) -> (Vec<RoomEntry>, bool) {
-        self.state.history(self.ns, self.room, after, before, self.limit, EntryKind::Message)
+        let read =
+            |after, before, limit| self.state.history(self.ns, self.room, after, before, limit, EntryKind::Message);
+        let (mut entries, more) = read(after.map(|after| after.max(self.floor)), before, self.limit);
+        if after.is_some() || self.floor == Position(0) {
+            return (entries, more);
+        }
+        entries.retain(|entry| entry.position > self.floor);
+        let has_older = |oldest: &RoomEntry| !read(Some(self.floor), Some(oldest.position), 1).0.is_empty();
+        let more = entries.first().is_some_and(has_older);
+        (entries, more)
     }
 
-    /// Returns `Position(0)` if the room has dropped no message.
+    /// Returns `Position(0)` if the room has dropped or hidden no message.
     fn newest_dropped_id(&self) -> Position {
-        self.state.room(self.ns, self.room).map_or(Position(0), |record| record.floor)
+        self.state.room(self.ns, self.room).map_or(Position(0), |record| record.floor).max(self.floor)
     }
 
     fn is_trimmed_after(&self, id: Position) -> bool {
@@ -297,7 +320,7 @@ impl PageReader<'_> {
     fn finish(&self, entries: impl IntoIterator<Item = RoomEntry>, mut page: HistoryPage) -> UnencodedPage {
         page.position = Some(self.state.position().to_string());
         let with_reactions = |entry| (self.state.reactions(self.ns, self.room, &entry, Some(self.user)), entry);
-        let messages = entries.into_iter().map(with_reactions).collect();
+        let messages = entries.into_iter().filter(|entry| entry.position > self.floor).map(with_reactions).collect();
         UnencodedPage { room: self.room.clone(), messages, without_messages: page }
     }
 }

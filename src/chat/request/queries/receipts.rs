@@ -17,8 +17,9 @@ impl Query<'_> {
         let seat = &self.worker.seat;
         let receipts: Vec<Value> = self.read_small_room(|state, room| {
             let others = state.members(&seat.ns, room, None, usize::MAX).into_iter().filter(|user| *user != seat.user);
+            let floor = seat.history_floor(state, room);
             let receipt = |user: User| {
-                let mark = state.visible_read_mark(&seat.ns, room, &user)?;
+                let mark = state.visible_read_mark(&seat.ns, room, &user).filter(|mark| mark.message > floor)?;
                 Some(json!({ "user": user, "id": mark.message.to_string() }))
             };
             others.filter_map(receipt).collect()
@@ -27,10 +28,12 @@ impl Query<'_> {
     }
 
     pub(super) fn reactions(&mut self) -> QueryResult {
-        let ns = &self.worker.seat.ns;
+        let seat = &self.worker.seat;
         let (_, id) = self.payload.room_and_message_id()?;
-        let tallies =
-            self.read_small_room(|state, room| state.emoji_tallies(ns, room, id))?.ok_or(MESSAGE_NOT_FOUND)?;
+        let read_tallies = |state: &State, room: &Room| {
+            state.emoji_tallies(&seat.ns, room, id).filter(|_| id > seat.history_floor(state, room))
+        };
+        let tallies = self.read_small_room(read_tallies)?.ok_or(MESSAGE_NOT_FOUND)?;
         let reaction = |EmojiTally { emoji, count, users }| {
             let users: Vec<_> = users.names().collect();
             json!({ "emoji": emoji, "count": count, "users": users })

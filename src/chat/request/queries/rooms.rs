@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use moim_raft::{
     access::Action,
-    command::{Position, Room, Stamp, User},
+    command::{Mute, Position, Room, Stamp, User},
     internal,
     state::State,
 };
@@ -24,7 +24,10 @@ use crate::chat::{
     wire::{
         payload::PAGE_SIZE_MAX,
         refusal::ChatRefusal,
-        server_events::{self, room_summary::LastMessage},
+        server_events::{
+            self,
+            room_summary::{HistoryAccess, LastMessage},
+        },
     },
 };
 
@@ -51,6 +54,10 @@ struct RoomListEntry {
     unread: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<HistoryAccess>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    muted: Option<Mute>,
     #[serde(flatten)]
     join: Option<RoomJoin>,
 }
@@ -181,10 +188,14 @@ impl EventWorker {
     fn room_activity(&self, state: &State, room: &Room) -> Option<Activity> {
         let ns = &self.seat.ns;
         let joined = self.join_position(state, room)?;
-        Some(match internal::cached_newest_message(state, ns, room) {
-            Some(last) => Activity::Message { at: last.at, position: last.position },
-            None => Activity::Join { position: joined, at: state.member_event_time(ns, room, joined) },
-        })
+        let newest = internal::cached_newest_message(state, ns, room);
+        // No floor is above the join, so most rooms need no lookup.
+        Some(
+            match newest.filter(|last| last.position > joined || last.position > self.seat.history_floor(state, room)) {
+                Some(last) => Activity::Message { at: last.at, position: last.position },
+                None => Activity::Join { position: joined, at: state.member_event_time(ns, room, joined) },
+            },
+        )
     }
 
     fn join_position(&self, state: &State, room: &Room) -> Option<Position> {
@@ -212,13 +223,17 @@ impl EventWorker {
             let view = other.map(|other| self.view_user(state, room, other, wants_nodes)).unwrap_or_default();
             ConversationPartner { with: other.cloned(), view }
         });
+        let history = HistoryAccess::if_limited(state, ns, room);
+        let floor = history.map_or(Position(0), |_| self.seat.history_floor(state, room));
         Some(RoomListEntry {
             room: room.clone(),
             direct,
-            last: LastMessage::read_newest(state, ns, room),
+            last: LastMessage::read_newest(state, ns, room).filter(|last| last.is_above(floor)),
             read: state.read_mark(ns, user, room).map(|id| id.to_string()),
             unread: internal::cached_unread_count(state, ns, user, room),
             data: server_events::room_data_json(state, ns, room),
+            history,
+            muted: internal::mute(state, ns, room, user),
             join: with_join.then(|| {
                 let joined = self.join_position(state, room);
                 RoomJoin {

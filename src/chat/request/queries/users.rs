@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use moim_raft::{
     access::Action,
-    command::{Namespace, NodeId, Room, Stamp, User},
+    command::{Namespace, NodeId, Position, Room, Stamp, User},
     internal,
-    state::State,
+    state::{Profile, State},
 };
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
@@ -55,6 +55,10 @@ impl Query<'_> {
         let limit = payload.page_size()?;
         let wants_nodes = payload.is_field_true("nodes");
         let requested = payload.user_names()?;
+        let authors_of = payload.message_ids("authorsOf")?;
+        if requested.is_some() && authors_of.is_some() {
+            return Err(payload.bad_request("names and authorsOf cannot be used together"));
+        }
         let room = payload.room()?;
 
         // Preparing the first online count of a large room is costly, so skip it if `read_room` will refuse the client.
@@ -68,17 +72,25 @@ impl Query<'_> {
                 |names: Vec<User>| names.into_iter().map(|name| state.canonical_user_in(ns, name)).collect();
             let requested: Option<BTreeSet<User>> = requested.map(canonical);
             let is_after_cursor = |user: &User| after.as_ref().is_none_or(|after| user > after);
-            let mut names = match requested {
-                Some(requested) => requested
+            let mut names = match (requested, &authors_of) {
+                (_, Some(ids)) => worker.authors(state, room, ids).into_iter().filter(is_after_cursor).collect(),
+                (Some(requested), None) => requested
                     .into_iter()
                     .filter(|user| is_after_cursor(user) && state.is_member(ns, user, room))
                     .collect(),
-                None => state.members(ns, room, after.as_ref(), limit + 1),
+                (None, None) => state.members(ns, room, after.as_ref(), limit + 1),
             };
             let has_more = names.len() > limit;
             names.truncate(limit);
             let next = if has_more { names.last().cloned() } else { None };
-            let member = |user: User| Member { view: worker.view_user(state, room, &user, wants_nodes), user };
+            let member = |user: User| {
+                let mut view = worker.view_user(state, room, &user, wants_nodes);
+                // An author's profile is shown even if the author has left, unless a block hides it.
+                if authors_of.is_some() && view.info.is_none() && !state.is_conversation_blocked(ns, room) {
+                    view.info = worker.info_of(state, &user);
+                }
+                Member { user, view }
+            };
             Ok(UsersPage {
                 users: names.into_iter().map(member).collect(),
                 online: worker.count_online(state, room),
@@ -96,6 +108,13 @@ impl Query<'_> {
 }
 
 impl EventWorker {
+    /// The authors of those of the messages that this client may read.
+    fn authors(&self, state: &State, room: &Room, ids: &[Position]) -> BTreeSet<User> {
+        let floor = self.seat.history_floor(state, room);
+        let messages = ids.iter().filter(|id| **id > floor).filter_map(|id| state.message(&self.seat.ns, room, *id));
+        messages.map(|message| message.user).filter(|user| *user != User::SERVER).collect()
+    }
+
     /// The number of online members that this client may see. Only direct conversations have hidden members.
     fn count_online(&self, state: &State, room: &Room) -> usize {
         let ns = &self.seat.ns;
@@ -114,15 +133,23 @@ impl EventWorker {
             return UserView { nodes: wants_nodes.then(Vec::new), ..UserView::default() };
         }
         let online = state.is_online(ns, user);
-        // The `user-info` setting turns profiles on.
-        let publishes_profiles = self.chat.auth.info.is_some();
-        let profile = if publishes_profiles { state.profile(ns, user) } else { None };
         UserView {
             online,
             nodes: wants_nodes.then(|| node_names_of_user(state, ns, user)),
-            seen: if online { None } else { profile.as_ref().and_then(|profile| profile.seen) },
-            info: profile.and_then(|profile| readable_json(&profile.info)).filter(|info| info.get() != "null"),
+            seen: if online { None } else { self.published_profile(state, user).and_then(|profile| profile.seen) },
+            info: self.info_of(state, user),
         }
+    }
+
+    fn info_of(&self, state: &State, user: &User) -> Option<Box<RawValue>> {
+        let from_token = || self.published_profile(state, user).map(|profile| profile.info);
+        let info = internal::operator_profile(state, &self.seat.ns, user).or_else(from_token)?;
+        readable_json(&info).filter(|info| info.get() != "null")
+    }
+
+    /// The profile from the user's own sessions, which only the `user-info` setting publishes.
+    fn published_profile(&self, state: &State, user: &User) -> Option<Profile> {
+        self.chat.auth.info.is_some().then(|| state.profile(&self.seat.ns, user))?
     }
 }
 

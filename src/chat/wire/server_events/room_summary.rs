@@ -5,7 +5,8 @@ use moim_raft::{
     internal,
     state::State,
 };
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::to_raw_json;
@@ -18,8 +19,25 @@ use crate::{
 /// A last message whose text exceeds this size as JSON is sent without its text.
 const PREVIEW_BYTES_MAX: usize = 1024;
 
+/// How much of a room's history a new member can read: `all` of it, or the messages since they `joined`.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum HistoryAccess {
+    All,
+    Joined,
+}
+
+impl HistoryAccess {
+    /// `None` for the default, which is never sent.
+    pub fn if_limited(state: &State, ns: &Namespace, room: &Room) -> Option<Self> {
+        internal::history_hidden_since(state, ns, room).map(|_| Self::Joined)
+    }
+}
+
 #[derive(Clone, Serialize)]
 pub(crate) struct LastMessage {
+    #[serde(skip)]
+    position: Position,
     id: String,
     user: Option<User>,
     at: Stamp,
@@ -42,12 +60,17 @@ impl LastMessage {
         Some(Self::new(entry, is_later_text))
     }
 
+    /// False if the message is hidden from a session with this history floor.
+    pub fn is_above(&self, floor: Position) -> bool {
+        self.position > floor
+    }
+
     fn new(entry: RoomEntry, is_later_text: bool) -> Self {
         let RoomEntry { position, at, user, what } = entry;
         let content = what.message().filter(|content| content.text.len() <= PREVIEW_BYTES_MAX && !is_later_text);
         let text = content.and_then(|content| readable_json(content.text));
         let user = (user != User::SERVER).then_some(user);
-        Self { id: position.to_string(), user, at, text }
+        Self { position, id: position.to_string(), user, at, text }
     }
 }
 
@@ -71,7 +94,7 @@ impl RoomSummary {
 pub(crate) struct SummaryEvent<'a> {
     kind: SummaryEventKind,
     pub room: &'a Room,
-    message: Position,
+    pub message: Position,
     /// Position of the event itself.
     pub position: Position,
 }

@@ -1,4 +1,4 @@
-//! Encodes the events about a user's own memberships, conversations and blocks.
+//! Encodes the events about a user's own memberships, conversations, blocks and mutes.
 
 use moim_raft::command::{MemberRoom, Room, User, UserChange, UserEvent};
 use serde_json::json;
@@ -31,6 +31,9 @@ impl EventEncoder {
             UserChange::OtherUserDeleted(room) => conversation(room, &None, LISTED),
             UserChange::Blocked { user, removed } => {
                 ("moim:blocked", to_raw_json(&json!({ "user": user, "removed": removed })))
+            }
+            UserChange::Muted { room, mute, .. } => {
+                ("moim:muted", to_raw_json(&json!({ "room": room, "muted": mute })))
             }
         };
         self.encode_logged(name, &body, *position)

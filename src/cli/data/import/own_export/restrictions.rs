@@ -1,4 +1,4 @@
-//! Keeps an import from reinstating bans and blocks that have been lifted since the export.
+//! Keeps an import from reinstating bans, blocks and profiles that have been removed since the export.
 //!
 //! The import decides this, not the export, because only the import knows the target cluster.
 
@@ -6,7 +6,7 @@ use moim_raft::command::{ExportRecord, UserItem};
 
 use crate::admin::export_format::ExportHeader;
 
-/// The most skipped bans and blocks that the notice lists.
+/// The most skipped records that the notice lists.
 const EXAMPLES_MAX: usize = 20;
 
 pub struct RestrictionFilter {
@@ -36,6 +36,9 @@ impl RestrictionFilter {
             ExportRecord::OfUser { user, item: UserItem::Block(other), .. } if self.is_earlier_state => {
                 format!("the block of {:?} by {:?}", other.as_str(), user.as_str())
             }
+            ExportRecord::OfUser { user, item: UserItem::OperatorProfile(_), .. } if self.is_earlier_state => {
+                format!("the profile of {:?}", user.as_str())
+            }
             _ => return true,
         };
         if self.examples.len() < EXAMPLES_MAX {
@@ -48,7 +51,7 @@ impl RestrictionFilter {
 
     pub fn notice(&self) -> Option<String> {
         let reason = if self.is_earlier_state {
-            "the export is an earlier state of this cluster, so the current bans and blocks are kept"
+            "the export is an earlier state of this cluster, so the current bans, blocks and profiles are kept"
         } else {
             "bans apply to the whole cluster, so they are not imported with a single room"
         };

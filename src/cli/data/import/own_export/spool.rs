@@ -66,7 +66,7 @@ impl CurrentRoom {
             RoomItem::Message(message) => self.newest_entry = self.newest_entry.max(message.at),
             RoomItem::Deletion { at, .. } => self.newest_entry = self.newest_entry.max(*at),
             RoomItem::Member { .. } => self.members += 1,
-            RoomItem::Reaction { .. } | RoomItem::ImportKeys(_) => {}
+            RoomItem::Reaction { .. } | RoomItem::ImportKeys(_) | RoomItem::HiddenHistory(_) | RoomItem::Mute(..) => {}
         }
     }
 }

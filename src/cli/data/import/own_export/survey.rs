@@ -171,7 +171,11 @@ impl RoomSurvey {
             RoomItem::Member { .. } => {
                 self.members_needed_to_keep_last = self.members_needed_to_keep_last.saturating_sub(1);
             }
-            RoomItem::Deletion { .. } | RoomItem::Reaction { .. } | RoomItem::ImportKeys(_) => {}
+            RoomItem::Deletion { .. }
+            | RoomItem::Reaction { .. }
+            | RoomItem::ImportKeys(_)
+            | RoomItem::HiddenHistory(_)
+            | RoomItem::Mute(..) => {}
         }
         Ok(())
     }
