@@ -60,6 +60,7 @@ const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
 pub struct AdminClient {
     addresses: Vec<Endpoint>,
     authorization: Option<HeaderValue>,
+    if_match: Option<HeaderValue>,
 }
 
 struct AdminResponse {
@@ -92,12 +93,21 @@ impl AdminClient {
     }
 
     fn new(addresses: &[String], authorization: Option<HeaderValue>) -> Self {
-        Self { addresses: addresses.iter().map(|address| address.as_str().into()).collect(), authorization }
+        Self {
+            addresses: addresses.iter().map(|address| address.as_str().into()).collect(),
+            authorization,
+            if_match: None,
+        }
     }
 
     /// Returns a client with the same token for one address.
     pub fn at_address(&self, address: &Endpoint) -> Self {
-        Self { addresses: vec![address.clone()], authorization: self.authorization.clone() }
+        Self { addresses: vec![address.clone()], ..self.clone() }
+    }
+
+    /// Makes the requests conditional on an entity tag.
+    pub(crate) fn with_if_match(self, if_match: Option<HeaderValue>) -> Self {
+        Self { if_match, ..self }
     }
 
     fn given_addresses(&self) -> impl Iterator<Item = &str> {
@@ -317,7 +327,8 @@ impl AdminClient {
     ) -> Result<AdminResponse, CliError> {
         let mut failures = Vec::new();
         let mut has_response = false;
-        let options = HttpRequestOptions { body, authorization: self.authorization.clone() };
+        let options =
+            HttpRequestOptions { body, authorization: self.authorization.clone(), if_match: self.if_match.clone() };
         let mut nodes = Failover::new(&self.addresses, ADMIN_REQUEST_TIMEOUT);
         while let Some(address) = nodes.next(&mut failures).await {
             match fetch_http_with_options(method.clone(), &address, path, options.clone(), timeout).await {
@@ -399,10 +410,7 @@ impl AdminClient {
             .filter(|address| is_unique_admin_address(cluster, address))
             .map(|address| Endpoint::from(format!("{}{address}", self.url_scheme()).as_str()))
             .filter(|address| !self.addresses.contains(address));
-        Self {
-            addresses: self.addresses.iter().cloned().chain(others).collect(),
-            authorization: self.authorization.clone(),
-        }
+        Self { addresses: self.addresses.iter().cloned().chain(others).collect(), ..self.clone() }
     }
 
     /// Streams a response of any length to `on_chunk` from the first node that serves it, and returns that node.

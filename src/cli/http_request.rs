@@ -35,6 +35,7 @@ pub struct HttpRequestOptions {
     /// JSON body, or empty.
     pub body: Bytes,
     pub authorization: Option<HeaderValue>,
+    pub if_match: Option<HeaderValue>,
 }
 
 /// Like `fetch_http_response`, with a body and a token.
@@ -98,7 +99,7 @@ pub async fn start_download(
     head_timeout: Duration,
 ) -> Result<Result<Response<Incoming>, (StatusCode, Bytes)>, String> {
     wait_for_first_lookup(&node.address).await;
-    let options = HttpRequestOptions { body: Bytes::new(), authorization };
+    let options = HttpRequestOptions { authorization, ..HttpRequestOptions::default() };
     let exchange = async {
         let response = start_http_request(Method::GET, node, path, options).await?;
         match response.status() {
@@ -134,6 +135,7 @@ async fn start_http_request(
     let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(options.body));
     let mut request = request.map_err(|error| error.to_string())?;
     request.headers_mut().extend(options.authorization.map(|value| (header::AUTHORIZATION, value)));
+    request.headers_mut().extend(options.if_match.map(|value| (header::IF_MATCH, value)));
 
     let client = HttpClient::for_ip(request.uri(), *ip, trusted_certs::cli_tls_config())?;
     client.send(request).await.map_err(|error| {

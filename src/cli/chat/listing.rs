@@ -82,6 +82,17 @@ pub fn path_of(kind: &str, name: &str) -> Result<String, CliError> {
     }
 }
 
+pub fn parse_json_argument(text: &str) -> Result<String, String> {
+    let json = serde_json::from_str::<&RawValue>(text);
+    json.map(|json| json.get().to_owned())
+        .map_err(|error| format!(r#"this is not JSON ({error}); quote it for the shell, as in '{{"name":"Ada"}}'"#))
+}
+
+/// The line that reports a response's `warning`, if it has one.
+pub fn note(warning: Option<String>) -> String {
+    warning.map(|warning| format!("\nNote: {warning}.")).unwrap_or_default()
+}
+
 pub fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

@@ -1,4 +1,6 @@
-//! `moim room`: lists rooms, and shows one with its members and its newest messages.
+//! `moim room`: lists rooms, and shows one with its members, its newest messages or its mutes.
+
+mod changes;
 
 use clap::{Args, Subcommand};
 use serde::Deserialize;
@@ -21,7 +23,8 @@ const TEXT_CHARS_MAX: usize = 200;
 #[command(after_help = "\
 Examples:
   moim room list --prefix team-
-  moim room show lobby --messages 50")]
+  moim room show lobby --messages 50
+  moim room set hr --history joined")]
 pub struct RoomCommand {
     #[command(subcommand)]
     action: RoomAction,
@@ -41,6 +44,29 @@ enum RoomAction {
         #[command(flatten)]
         page: PageArgs,
     },
+    /// List the users who are muted in a room
+    Mutes {
+        /// The room's name
+        name: String,
+        #[command(flatten)]
+        page: PageArgs,
+    },
+    /// Show or replace the data that a room stores for its members
+    Data(changes::DataArgs),
+    /// Change a room's settings
+    Set(changes::SettingsArgs),
+}
+
+#[derive(Deserialize)]
+struct MuteList {
+    mutes: Vec<Mute>,
+    next: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Mute {
+    user: String,
+    until: Option<i64>,
 }
 
 #[derive(Deserialize)]
@@ -68,6 +94,7 @@ struct RoomDetails {
     online: Option<u64>,
     direct: Option<Vec<String>>,
     data: Option<Box<RawValue>>,
+    history: Option<String>,
     users: Vec<Member>,
     sids: Vec<ListedSocket>,
     next: Option<String>,
@@ -103,8 +130,24 @@ impl RoomCommand {
         match self.action {
             RoomAction::List(list) => list.print("/v1/rooms", print_rooms).await,
             RoomAction::Show { name, messages, page } => show_room(&name, messages, page).await,
+            RoomAction::Mutes { name, page } => show_mutes(&name, page).await,
+            RoomAction::Data(args) => args.run().await,
+            RoomAction::Set(args) => args.run().await,
         }
     }
+}
+
+async fn show_mutes(name: &str, page: PageArgs) -> Result<(), CliError> {
+    let path = format!("{}/mutes?{}", path_of("room", name)?, page.query());
+    let admin = page.admin.open_client().await?;
+    if page.json {
+        return print_json(&admin, &path).await;
+    }
+    let MuteList { mutes, next } = admin.get_json(&path).await?;
+    let row = |Mute { user, until }| [user, until.map_or_else(|| "further notice".to_owned(), format_utc)];
+    print_stdout(&format_table(["USER", "UNTIL"], &Vec::from_iter(mutes.into_iter().map(row))));
+    print_next_page_hint(next);
+    Ok(())
 }
 
 fn print_rooms(RoomList { rooms, next, unreachable }: RoomList) {
@@ -136,8 +179,20 @@ async fn show_room(name: &str, message_limit: u8, page: PageArgs) -> Result<(), 
     }
 
     let missing = || CliError::failed(format!("the namespace {} has no such room; see \"moim room list\"", page.ns));
-    let RoomDetails { room, members, entries, online, direct, data, users, sids, next, worker_sockets, unreachable } =
-        admin.get_json_if_found(&details_path).await?.ok_or_else(missing)?;
+    let RoomDetails {
+        room,
+        members,
+        entries,
+        online,
+        direct,
+        data,
+        history,
+        users,
+        sids,
+        next,
+        worker_sockets,
+        unreachable,
+    } = admin.get_json_if_found(&details_path).await?.ok_or_else(missing)?;
 
     if let Some(worker_sockets) = worker_sockets {
         let count = pluralize(worker_sockets, "socket");
@@ -161,6 +216,9 @@ async fn show_room(name: &str, message_limit: u8, page: PageArgs) -> Result<(), 
     }
     if let Some(data) = data {
         print_stdout(&format!("Data: {}\n", sanitize_for_terminal(excerpt(&data))));
+    }
+    if history.is_some() {
+        print_stdout("History: new members read only the messages after their join\n");
     }
     let rows: Vec<_> = users.into_iter().map(|Member { user, online }| [user, presence_word(online)]).collect();
     print_stdout(&format!("\n{}", format_table(["MEMBER", "STATE"], &rows)));

@@ -1,16 +1,19 @@
-//! `moim user`: shows, disconnects, bans and erases users, and adds them to rooms or removes them.
+//! `moim user`: shows, disconnects, bans, mutes and erases users, and sets their rooms and profiles.
 
 mod inspect;
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use http::Method;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::{Value, json, value::RawValue};
 
-use super::listing::{ListArgs, path_of, percent_encode, print_json};
+use super::listing::{ListArgs, format_utc, note, parse_json_argument, path_of, percent_encode, print_json};
 use crate::cli::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
+    data::import::profiles::import_profiles,
     pluralize, print_stdout,
     terminal::output::sanitize_for_terminal,
 };
@@ -21,7 +24,8 @@ Examples:
   moim user show ada
   moim user ban eve --for 1h --reason spam
   moim user disconnect eve --reconnect
-  moim user join ada lobby")]
+  moim user join ada lobby
+  moim user mute eve lobby --for 10m")]
 pub struct UserAdminCommand {
     #[command(subcommand)]
     what: UserSubcommand,
@@ -72,10 +76,49 @@ enum UserSubcommand {
         admin: AdminConnectionArgs,
     },
     /// Add a user to a room
-    Join(RoomMembershipArgs),
+    Join {
+        #[command(flatten)]
+        membership: RoomMembershipArgs,
+        /// Also mute the user, as in an announcement room
+        #[arg(long)]
+        muted: bool,
+    },
     /// Remove a user from a room
     Leave(RoomMembershipArgs),
-    /// Delete a user's messages, reactions, memberships and sessions in all namespaces. This cannot be undone
+    /// Make a user read-only in a room
+    Mute {
+        #[command(flatten)]
+        membership: RoomMembershipArgs,
+        /// Duration of the mute, such as 10m [default: until further notice]
+        #[arg(long = "for", value_name = "TIME")]
+        time: Option<String>,
+    },
+    /// Lift a mute
+    Unmute(RoomMembershipArgs),
+    /// Show or set what others see of a user, such as a display name
+    Profile {
+        /// The user's name
+        name: String,
+        /// The new profile, as an object or a string; null deletes it [default: print the profile]
+        #[arg(value_name = "JSON", value_parser = parse_json_argument)]
+        info: Option<String>,
+        /// The user's namespace
+        #[arg(long, value_name = "NAMESPACE", default_value = "/")]
+        ns: String,
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+    },
+    /// Set the profiles of many users
+    ImportProfiles {
+        /// JSON Lines or a JSON array of objects with user and info, or - for standard input
+        file: PathBuf,
+        /// The users' namespace
+        #[arg(long, value_name = "NAMESPACE", default_value = "/")]
+        ns: String,
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+    },
+    /// Delete a user's messages, reactions, memberships, profile and sessions in all namespaces. This cannot be undone
     #[command(alias = "delete")]
     Erase {
         /// The user's name
@@ -104,6 +147,7 @@ struct UserActionResponse {
     sessions: u64,
     #[serde(default, rename = "count")]
     room_members: u64,
+    until: Option<i64>,
     warning: Option<String>,
 }
 
@@ -127,8 +171,7 @@ impl UserAdminCommand {
                     post_user_action(&admin.open_client_for_change().await?, &name, "ban", &body).await?;
                 let duration =
                     time.map_or_else(|| "until \"moim user unban\"".to_owned(), |time| format!("for {time}"));
-                let warning = warning.map(|warning| format!("\nNote: {warning}.")).unwrap_or_default();
-                format!("{name} is banned {duration}; {} ended.{warning}", pluralize(sessions, "session"))
+                format!("{name} is banned {duration}; {} ended.{}", pluralize(sessions, "session"), note(warning))
             }
             UserSubcommand::Unban { name, admin } => {
                 post_user_action(&admin.open_client_for_change().await?, &name, "unban", &json!({})).await?;
@@ -145,14 +188,36 @@ impl UserAdminCommand {
                     format!("{name}: {sessions} ended. The clients stay disconnected until their pages connect again.")
                 }
             }
-            UserSubcommand::Join(RoomMembershipArgs { name, room, ns, admin }) => {
-                let admin = admin.open_client_for_change().await?;
-                let members = change_room_membership(&admin, &name, "join", &room, &ns).await?.room_members;
-                format!("{name} is a member of {room}, which has {}.", pluralize(members, "member"))
+            UserSubcommand::Join { membership, muted } => {
+                // Older nodes reject the field, even if it is false.
+                let (options, kind) =
+                    if muted { (json!({ "muted": true }), "muted member") } else { (json!({}), "member") };
+                let members = pluralize(membership.post("join", options).await?.room_members, "member");
+                format!("{} is a {kind} of {}, which has {members}.", membership.name, membership.room)
             }
-            UserSubcommand::Leave(RoomMembershipArgs { name, room, ns, admin }) => {
-                change_room_membership(&admin.open_client_for_change().await?, &name, "leave", &room, &ns).await?;
-                format!("{name} is no longer in {room}.")
+            UserSubcommand::Leave(membership) => {
+                membership.post("leave", json!({})).await?;
+                format!("{} is no longer in {}.", membership.name, membership.room)
+            }
+            UserSubcommand::Mute { membership, time } => {
+                let UserActionResponse { until, warning, .. } = membership.post("mute", json!({ "for": time })).await?;
+                let end = until.map_or_else(|| "\"moim user unmute\"".to_owned(), format_utc);
+                format!("{} is muted in {} until {end}.{}", membership.name, membership.room, note(warning))
+            }
+            UserSubcommand::Unmute(membership) => {
+                membership.post("unmute", json!({})).await?;
+                format!("{} is not muted in {}.", membership.name, membership.room)
+            }
+            UserSubcommand::Profile { name, info, ns, admin } => {
+                let path = format!("{}/profile?ns={}", path_of("user", &name)?, percent_encode(&ns));
+                let Some(info) = info else { return print_profile(&admin.open_client().await?, &path).await };
+                let body = format!("{{\"info\":{info}}}").into();
+                admin.open_client_for_change().await?.send_idempotent::<IgnoredAny>(Method::POST, &path, body).await?;
+                format!("The profile of {name} is {}.", if info == "null" { "deleted" } else { "stored" })
+            }
+            UserSubcommand::ImportProfiles { file, ns, admin } => {
+                let count = import_profiles(&file, &format!("/v1/profiles?ns={}", percent_encode(&ns)), admin).await?;
+                format!("Imported {}.", pluralize(count as u64, "profile"))
             }
         };
         summary.lines().for_each(|line| print_stdout(&format!("{}\n", sanitize_for_terminal(line))));
@@ -177,14 +242,21 @@ async fn erase_user(admin: &AdminClient, name: &str) -> Result<String, CliError>
     ))
 }
 
-async fn change_room_membership(
-    admin: &AdminClient,
-    name: &str,
-    action: &str,
-    room: &str,
-    ns: &str,
-) -> Result<UserActionResponse, CliError> {
-    post_user_action(admin, name, &format!("{action}?ns={}", percent_encode(ns)), &json!({ "room": room })).await
+async fn print_profile(admin: &AdminClient, path: &str) -> Result<(), CliError> {
+    #[derive(Deserialize)]
+    struct Stored {
+        info: Box<RawValue>,
+    }
+    admin.get_json(path).await.map(|Stored { info }| print_stdout(&format!("{info}\n")))
+}
+
+impl RoomMembershipArgs {
+    /// Posts `body` with the room added to it.
+    async fn post(&self, action: &str, mut body: Value) -> Result<UserActionResponse, CliError> {
+        body["room"] = json!(self.room);
+        let admin = self.admin.clone().open_client_for_change().await?;
+        post_user_action(&admin, &self.name, &format!("{action}?ns={}", percent_encode(&self.ns)), &body).await
+    }
 }
 
 async fn post_user_action(

@@ -26,6 +26,7 @@ mod lines;
 mod newest_first;
 mod objects;
 mod own_export;
+pub mod profiles;
 mod record;
 mod record_parser;
 mod room_totals;

@@ -1,6 +1,7 @@
-//! `moim user list` and `moim user show`: print users with their sessions, rooms and bans.
+//! `moim user list` and `moim user show`: print users with their sessions, rooms, mutes and bans.
 
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use crate::cli::{
     AdminClient, CliError,
@@ -44,6 +45,9 @@ struct Ban {
 struct UserInNamespace {
     ns: String,
     sids: Vec<Session>,
+    #[serde(default)]
+    muted: Vec<String>,
+    info: Option<Box<RawValue>>,
 }
 
 #[derive(Deserialize)]
@@ -92,7 +96,15 @@ pub async fn show_user(admin: &AdminClient, name: &str) -> Result<(), CliError> 
 
     let mut sessions = Vec::new();
     let mut rooms = Vec::new();
-    for UserInNamespace { ns, sids } in namespaces {
+    for UserInNamespace { ns, sids, muted, info } in namespaces {
+        let print_fact =
+            |name, value| print_stdout(&format!("{}\n", sanitize_for_terminal(format!("{name} in {ns}: {value}"))));
+        if let Some(info) = info {
+            print_fact("Profile", info.to_string());
+        }
+        if !muted.is_empty() {
+            print_fact("Muted", muted.join(", "));
+        }
         for Session { sid, node, attached } in sids {
             sessions.push([sid, ns.clone(), node, if attached { "connected" } else { "away" }.to_owned()]);
         }

@@ -49,6 +49,15 @@ impl Objects {
         Ok(Self { reader, peeked: None })
     }
 
+    /// Like [`Objects::open`], for a file that cannot be CSV.
+    pub fn open_json(input: impl BufRead + 'static) -> io::Result<Self> {
+        let (start, input) = peek(decode(Box::new(input))?, DETECTION_BYTES)?;
+        let is_stream = is_json_stream(String::from_utf8_lossy(&start).replace(BYTE_ORDER_MARK, "").trim_start());
+        let reader =
+            if is_stream { Reader::JsonStream(JsonStream::new(input)) } else { Reader::Lines(Lines::new(input)) };
+        Ok(Self { reader, peeked: None })
+    }
+
     /// Reading can continue after a bad object, but not after an `io::Error`.
     pub fn next_object(&mut self) -> io::Result<Option<Object>> {
         self.peek()?;
