@@ -1,6 +1,6 @@
 // Types of moim's client store. Each node serves this file at `/socket.io/moim-store.d.mts`. It needs `moim.d.ts` beside it.
 
-import type { Ability, Answer, ChatSocket, Id, Message, Name, Receipt, Refusal, Requests, RoomDetails } from "./moim.js";
+import type { Ability, Answer, ChatSocket, Id, Info, Message, Name, Receipt, Refusal, Requests, RoomDetails } from "./moim.js";
 
 /** A room by its name, or the direct conversation with a user, which need not exist yet. */
 export type Target = Name | { to: Name };
@@ -35,6 +35,8 @@ export interface History<Text = string, Fields = unknown> {
   /** This user's messages that the server has not stored yet. */
   pending: readonly (Fields & { text: Text; mid: string })[];
   hasOlder: boolean;
+  /** The `info` of the authors of `messages` who have one. Empty unless the store has the `authors` option. */
+  authors: ReadonlyMap<string, Info>;
   /** The read marks of the other members. Empty where the server has no receipts. */
   receipts: readonly Receipt[];
   /** The reason why the room cannot be read, such as `not_member`. */
@@ -73,8 +75,8 @@ export interface Store<Text = string, Fields = unknown> {
   close: () => void;
 }
 
-/** Makes a store for a socket, which may be connected already. `pageSize` is 50 messages by default. */
+/** Makes a store for a socket, which may be connected already. `pageSize` is 50 messages by default, and `authors` fills `History.authors`. */
 export function createStore<Text = string, Fields = unknown>(
   socket: ChatSocket<Text, Fields>,
-  options?: { pageSize?: number },
+  options?: { pageSize?: number; authors?: boolean },
 ): Store<Text, Fields>;

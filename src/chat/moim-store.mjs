@@ -5,7 +5,7 @@
 // A second loop sends the outbox. The state has only what the server has said: snapshots lay the user's queued changes over
 // it, so a refused change needs no undo.
 
-/** @import { Ability, Id, Message, Name, Receipt, Refusal, RoomDetails, ServerEvents, Summarized } from "./moim.js" */
+/** @import { Ability, Id, Info, Message, Name, Receipt, Refusal, RoomDetails, ServerEvents, Summarized } from "./moim.js" */
 /** @import { Change, History, Snapshot, Store, Target } from "./moim-store.mjs" */
 /** @typedef {Refusal["error"]} Problem */
 /** @typedef {{ event: Change, payload: any }} Request */
@@ -36,7 +36,15 @@ const NOT_MEMBER = { code: "not_member", message: "join the room first", retry: 
 /** @type {Problem} */
 const LEFT_CONVERSATION = { ...NOT_MEMBER, message: "you have left this conversation, or blocked its user" };
 /** @type {History} */
-const EMPTY_HISTORY = { loaded: false, messages: [], pending: [], hasOlder: false, receipts: [], error: null };
+const EMPTY_HISTORY = {
+  loaded: false,
+  messages: [],
+  pending: [],
+  hasOlder: false,
+  authors: new Map(),
+  receipts: [],
+  error: null,
+};
 
 /** @type {(code: Problem["code"], message: string) => Refusal} */
 const refusal = (code, message) => ({ ok: false, error: { code, message, retry: false } });
@@ -129,6 +137,9 @@ function previewEntry(event, room, resolve) {
 class OpenHistory {
   /** @type {Message[]} */ messages = [];
   /** @type {Receipt[]} */ receipts = [];
+  /** Replaced at each change, because snapshots share it. */
+  authors = EMPTY_HISTORY.authors;
+  /** The users for whom `authors` is up to date. @type {Set<string>} */ knownAuthors = new Set();
   /** @type {Problem | null} */ error = null;
   /** The request that makes `messages` complete. @type {"newest" | "changes" | "reload" | "long reload" | null} */ needs =
     "newest";
@@ -156,6 +167,7 @@ class OpenHistory {
   /** @param {Problem | null} error */
   clear(error = null) {
     Object.assign(this, { messages: [], receipts: [], oldest: "", loaded: false, needsOlder: false, error });
+    this.authors = EMPTY_HISTORY.authors;
     this.markStale();
   }
 
@@ -164,7 +176,22 @@ class OpenHistory {
     const newest = this.messages.at(-1)?.id ?? "";
     if (this.needs === null && newest > this.since) this.since = newest;
     this.needs = this.loaded ? (this.needs ?? "changes") : "newest";
+    this.markMembersStale();
+  }
+
+  markMembersStale() {
     this.needsReceipts = true;
+    this.knownAuthors.clear();
+  }
+
+  /** @param {string} user @param {Info | null | undefined} info */
+  setAuthor(user, info) {
+    this.knownAuthors.add(user);
+    if (JSON.stringify(info ?? undefined) === JSON.stringify(this.authors.get(user))) return;
+    const authors = new Map(this.authors);
+    if (info == null) authors.delete(user);
+    else authors.set(user, info);
+    this.authors = authors;
   }
 
   /** Adds or replaces messages. Those before `oldest` are left out, because a gap would follow them. @param {Message[]} messages */
@@ -234,6 +261,29 @@ class OpenHistory {
     }
   }
 
+  /** Forgets the authors without a message, and returns the next request for authors, if one is due. @param {string} room @returns {Query | undefined} */
+  authorQuery(room) {
+    /** @type {Map<string, Id>} */ const newestIds = new Map();
+    for (const { user, id } of this.messages) if (user !== null) newestIds.set(user, id);
+    for (const user of [...this.authors.keys(), ...this.knownAuthors]) {
+      if (newestIds.has(user)) continue;
+      this.setAuthor(user, null);
+      this.knownAuthors.delete(user);
+    }
+    const wanted = [...newestIds].filter(([user]) => !this.knownAuthors.has(user)).slice(-NAMES_PER_QUERY_MAX);
+    if (wanted.length === 0) return;
+    /** @type {Query["apply"]} */
+    const apply = ({ users = [] }) => {
+      for (const [user, id] of wanted) {
+        const author = users.find((/** @type {{ user: string }} */ each) => each.user === user);
+        // If the message was deleted meanwhile, the next request names another one.
+        if (author || this.messages.some((message) => message.id === id)) this.setAuthor(user, author?.info);
+      }
+    };
+    const payload = { room, authorsOf: wanted.map(([, id]) => id) };
+    return { event: "users", payload, apply, refuse: () => wanted.forEach(([user]) => this.knownAuthors.add(user)) };
+  }
+
   /** A large room refuses this request, and has no receipts. @param {string} room @returns {Query} */
   receiptQuery(room) {
     /** @type {Query["apply"]} */
@@ -245,10 +295,10 @@ class OpenHistory {
 
 /**
  * @param {any} socket
- * @param {{ pageSize?: number }} options
+ * @param {{ pageSize?: number, authors?: boolean }} options
  * @returns {Store}
  */
-export function createStore(socket, { pageSize = 50 } = {}) {
+export function createStore(socket, { pageSize = 50, authors: wantsAuthors = false } = {}) {
   /** @type {Map<string, RoomDetails>} */ const rooms = new Map();
   /** @type {Map<string, OpenHistory>} */ const histories = new Map();
   /** Read marks that the cluster has not stored yet. @type {Map<string, { id: Id, unread: number, isSent: boolean }>} */ const marks =
@@ -257,7 +307,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   /** @type {OutboxEntry[]} */ const outbox = [];
   /** Rooms for which the join of a preview was sent. @type {Set<unknown>} */ const previews = new Set();
   /** Rooms whose entries have to be requested. @type {Set<string>} */ const staleRooms = new Set();
-  /** Rooms that this socket has muted. `ready` does not name them. @type {Set<string>} */ const mutedRooms = new Set();
+  /** Rooms that this socket has silenced. `ready` does not name them. @type {Set<string>} */ const silencedRooms =
+    new Set();
   /** @type {Map<string, Timer>} */ const summaryTimers = new Map();
   /** @type {Set<() => void>} */ const listeners = new Set();
   /** @type {(() => void)[]} */ const settledWaiters = [];
@@ -310,6 +361,10 @@ export function createStore(socket, { pageSize = 50 } = {}) {
         else Object.assign(history, { needs: "newest", error: null }).markStale();
       }
       isQueryOutdated = true;
+    } else if (before?.history && !entry?.history) {
+      // The room no longer hides its earlier messages.
+      for (const history of affected) Object.assign(history, { needs: "newest", needsReceipts: true });
+      isQueryOutdated = true;
     }
     const mark = marks.get(room);
     // The server moves a mark back to the newest message if the marked one was deleted.
@@ -341,7 +396,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   /** @param {string} room */
   function markMembersStale(room) {
     if (rooms.get(room)?.with) staleRooms.add(room);
-    for (const history of historiesOf(room)) history.needsReceipts = true;
+    for (const history of historiesOf(room)) history.markMembersStale();
   }
 
   /** @param {Iterable<OpenHistory>} affected */
@@ -389,7 +444,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       if (ready.recovered) {
         joinPreviews(unlistedHistories());
       } else {
-        mutedRooms.clear();
+        silencedRooms.clear();
         restorePreviews();
         // The cluster may have been restored from a backup, and `since` does not report the changes that this has undone.
         for (const history of histories.values()) history.needs = "reload";
@@ -397,8 +452,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       if (!ready.recovered || errors.list) return refresh();
       // A replay has no expiries, and does not say whether the new token has other rights.
       const received = new Set(ready.rooms);
-      for (const room of received) mutedRooms.delete(room);
-      for (const room of [...received, ...mutedRooms]) if (!rooms.has(room)) staleRooms.add(room);
+      for (const room of received) silencedRooms.delete(room);
+      for (const room of [...received, ...silencedRooms]) if (!rooms.has(room)) staleRooms.add(room);
       for (const entry of rooms.values()) {
         if (entry.unread > 0 || entry.only || (entry.with === undefined && !received.has(entry.room)))
           staleRooms.add(entry.room);
@@ -456,7 +511,11 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       for (const history of historiesOf(room))
         history.receipts = [...history.receipts.filter((each) => each.user !== reader), { user: reader, id }];
     },
-    joined: onMembership,
+    joined(event) {
+      // No event has reported this user's profile while they were not a member.
+      for (const history of historiesOf(event.room)) history.knownAuthors.delete(event.user);
+      onMembership(event);
+    },
     left(event) {
       if (event.user === user) setRoom(event.room, undefined);
       for (const history of historiesOf(event.room))
@@ -473,14 +532,22 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       // The event can follow replayed messages, so `since` must not move.
       for (const history of historiesOf(room)) history.needs ??= "changes";
     },
-    "moim:room": ({ room, data }) => updateRoom(room, () => ({ data: data ?? undefined })),
+    "moim:room"({ room, data, history }) {
+      if (rooms.get(room)?.history && !history) staleRooms.add(room);
+      updateRoom(room, () => ({ data: data ?? undefined, history }));
+    },
+    "moim:muted": ({ room, muted }) => updateRoom(room, () => ({ muted: muted ?? undefined })),
+    "moim:profile"({ room, user: member, info }) {
+      updateRoom(room, (entry) => entry.with === member && { info: info ?? undefined });
+      for (const history of historiesOf(room)) if (history.knownAuthors.has(member)) history.setAuthor(member, info);
+    },
     online: (event) =>
       updateRoom(event.room, (entry) => entry.with === event.user && { online: true, seen: undefined }),
     offline: (event) =>
       updateRoom(event.room, (entry) => entry.with === event.user && { online: false, seen: event.seen }),
   };
 
-  /** No event follows a new token, a session-only join or a mute. So the store watches what its socket sends. @type {(event: string, payload: any) => void} */
+  /** No event follows a new token, a session-only join or a session-only leave. So the store watches what its socket sends. @type {(event: string, payload: any) => void} */
   function onOutgoing(event, payload) {
     if (event === "moim:token") {
       joinPreviews(unlistedHistories());
@@ -489,7 +556,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     if (event !== "join" && event !== "leave") return;
     const room = entryAt({ room: payload?.room ?? payload })?.room ?? (payload?.only && String(payload.room));
     if (!room) return;
-    if (event === "leave" && payload.only && payload.mute !== false) mutedRooms.add(room);
+    if (event === "leave" && payload.only && (payload.silence ?? payload.mute) !== false) silencedRooms.add(room);
     staleRooms.add(room);
     markHistoriesStale(historiesOf(room));
     // A plain `leave` also ends the session-only join.
@@ -531,6 +598,15 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     if (listCursor || staleRooms.size > 0) return roomQuery();
     const readable = wanted.filter(({ error, address }) => !error && (address.to != null || entryAt(address)));
     return readable.map((history) => history.messageQuery(pageSize)).find(Boolean);
+  }
+
+  /** @returns {Query | undefined} */
+  function authorQuery() {
+    for (const history of wantsAuthors ? histories.values() : []) {
+      const entry = entryAt(history.address);
+      const query = entry && history.authorQuery(entry.room);
+      if (query) return query;
+    }
   }
 
   /** The next request for receipts, or with a read mark. @returns {Query | undefined} */
@@ -746,7 +822,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     const change = nextChange();
     // A change waits for the history of its room, which shows whether a message without an ack was stored.
     const urgent = contentQuery(change ? historiesOf(roomOf(change.request)) : []);
-    const query = urgent ?? contentQuery([...histories.values()]) ?? markQuery();
+    const query = urgent ?? contentQuery([...histories.values()]) ?? authorQuery() ?? markQuery();
     const isIdle =
       !query && !inFlight.query && !inFlight.outbox && outbox.length + summaryTimers.size + unsentMarks().length === 0;
     if (connected && change && !urgent && !inFlight.outbox) sendChange(change);
@@ -811,6 +887,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       messages: reuse(before.messages, messages),
       pending: reuse(before.pending, pending),
       hasOlder: history.oldest !== "",
+      authors: history.authors,
       receipts: reuse(before.receipts, history.receipts),
       error: history.error ?? (isOutside ? (errors.list ?? NOT_MEMBER) : null),
     });

@@ -16,7 +16,7 @@ export type Ability = "edit" | "delete" | "react" | "read" | "direct" | "receipt
 /** Number of users for each emoji. */
 export type Reactions = Record<string, number>;
 
-/** Your backend's codes: `declare module "./moim" { interface BackendCodes { muted: true } }`. */
+/** Your backend's codes: `declare module "./moim" { interface BackendCodes { spam: true } }`. */
 export interface BackendCodes {
   refused: true;
 }
@@ -24,7 +24,7 @@ export interface BackendCodes {
 export type ErrorCode =
   | "bad_request" | "unknown_event" | "room_name" | "unauthorized" | "forbidden" | "blocked" | "not_member" | "not_found"
   | "too_large" | "too_many_rooms" | "too_many_reactions" | "too_many_blocks" | "too_many_sessions" | "mid_reused"
-  | "rate_limited" | "unavailable" | keyof BackendCodes;
+  | "muted" | "rate_limited" | "unavailable" | keyof BackendCodes;
 
 export interface Refusal {
   ok: false;
@@ -75,9 +75,16 @@ export interface Ready {
   can?: Ability[];
 }
 
-/** Data about a user that the setting `user-info` publishes. */
+/** What others see of a user: set by your backend, or published by the setting `user-info`. */
+export type Info = string | Record<string, any>;
+
+/** The user can read a room, but not write there. `until` is `null` if the mute lasts until it is lifted. */
+export interface Mute {
+  until: Time | null;
+}
+
 export interface Profile {
-  info?: string | Record<string, any>;
+  info?: Info;
   seen?: Time;
 }
 
@@ -99,6 +106,10 @@ export interface RoomDetails<Text = string> extends Profile {
   unread: number;
   /** The value that your backend has stored with the room. */
   data?: unknown;
+  /** Present if new members read only the messages after their join. */
+  history?: "joined";
+  /** Present while this user is muted. */
+  muted?: Mute;
   /** Only in the answer to `session: true`: the position of the join, by which a room without messages is sorted. */
   joined?: Id;
   /** Only in the answer to `session: true`, for a room of which the user is no member. */
@@ -130,8 +141,9 @@ export type HistoryRequest = Address & { limit?: number; before?: Id; after?: Id
 
 /** Each event that a client sends, with its request and its answer. */
 export interface Requests<Text = string, Fields = unknown> {
-  join: [RoomRequest, { room: string; count?: number; users?: string[]; data?: unknown }];
-  leave: [RoomRequest | { room: Name; only: "session"; mute?: boolean }, { room: string }];
+  join: [RoomRequest, { room: string; count?: number; users?: string[]; data?: unknown; muted?: Mute }];
+  /** `mute` is an older name for `silence`. */
+  leave: [RoomRequest | { room: Name; only: "session"; silence?: boolean; mute?: boolean }, { room: string }];
   message: [Address & Fields & { text: Text; mid?: string }, { id: Id; at: Time; room?: string | null }];
   edit: [Fields & { room: Name; id: Id; text: Text }, { id: Id; at: Time }];
   delete: [{ room: Name; id: Id }, { id: Id }];
@@ -146,7 +158,10 @@ export interface Requests<Text = string, Fields = unknown> {
     { rooms: RoomDetails<Text>[]; next?: Id; user?: string; can?: Ability[]; joinTimes?: (Time | null)[] },
   ];
   /** `online` counts the online members of the whole room. Older nodes omit it. */
-  users: [Name | { room: Name; limit?: number; after?: Name; names?: Name[]; nodes?: boolean }, { users: Member[]; online?: number; next?: string }];
+  users: [
+    Name | { room: Name; limit?: number; after?: Name; names?: Name[]; authorsOf?: Id[]; nodes?: boolean },
+    { users: Member[]; online?: number; next?: string },
+  ];
   block: [{ user: Name; remove?: boolean }, { user: string }];
   blocks: [Record<string, never>, { users: string[] }];
   typing: [Name | { room: Name }, unknown];
@@ -179,7 +194,10 @@ export interface ServerEvents<Text = string, Fields = unknown> {
   /** A conversation has entered or left the user's list. `with` is `null` if the other user is deleted. */
   "moim:conversation": (event: { room: string; with: string | null; listed: boolean }) => void;
   /** `data` is `null` if your backend has deleted it. */
-  "moim:room": (event: { room: string; data: unknown }) => void;
+  "moim:room": (event: { room: string; data: unknown; history?: "joined" }) => void;
+  /** `muted` is `null` if this user's mute has ended. */
+  "moim:muted": (event: { room: string; muted: Mute | null }) => void;
+  "moim:profile": (event: { room: string; user: string; info: Info | null }) => void;
   "moim:blocked": (event: { user: string; removed: boolean }) => void;
   /** Some edits or reactions were not replayed: ask `history` with `since`. */
   "moim:missed": (event: { room: string }) => void;
