@@ -17,6 +17,7 @@ import { eventually } from "./harness/wait.mjs";
 
 /// The level from which clients can react to messages.
 const ABILITIES_LEVEL = 6;
+const MUTES_LEVEL = 21;
 const WARNING = /no node can go back/;
 
 /// A TLS connection begins with 0x16.
@@ -107,6 +108,11 @@ for (const release of releases) {
         });
       }
       early.close();
+      const mute = (node) => http(node.admin, `/v1/users/${user}/mute`, { method: "POST", body: { room } });
+      if (highest(third) < MUTES_LEVEL) {
+        for (const { text } of await Promise.all([mute(first), http(first.admin, `/v1/rooms/${room}/data`)]))
+          assert.match(text, /needs a newer version of moim on/, "no mute and no ETag beside a node that would ignore them");
+      }
       // A leader of each version dies, first with one released node in the cluster and then with two.
       for (const node of [first, third]) await killAsLeader(cluster, node, haproxy);
       await restart(first, old);
@@ -153,6 +159,8 @@ for (const release of releases) {
       assert.deepEqual((await late.ok("react", { room, id, emoji: "👍" })).reactions, { "👍": 1 }, "a released message takes a reaction");
       await late.ok("read", { room, id });
       assert.equal((await late.ok("rooms", { details: true })).rooms[0].read, id);
+      assert.equal((await mute(third)).status, 200);
+      assert.equal((await late.request("message", { room, text: "late" })).error.code, "muted");
     }),
   );
 }

@@ -26,6 +26,7 @@ const EVENTS = [
   "moim:conversation",
   "moim:blocked",
   "moim:members",
+  "moim:profile",
   "moim:expired",
 ];
 

@@ -226,7 +226,7 @@ test(
         [jsonLines(lines.slice(0, -1)), 2, /cut short/],
         [text.slice(0, text.length / 2), 2, /cut short/],
         [text + text, 2, /another export begins/],
-        [jsonLines(lines.with(0, { ...lines[0], version: 2 })), 2, /format version 2/],
+        [jsonLines(lines.with(0, { ...lines[0], version: 3 })), 2, /format version 3/],
         [jsonLines(lines.with(2000, { ...lines[2000], id: 7 })), 2, /line 2001: "id"/],
         [jsonLines(lines.toSpliced(1, 1)), 2, /line 2: .*does not follow.*the 1 bad line/s],
         [jsonLines(lines.toSpliced(2000, 0, lines[2000])), 2, /line 2002: the id must be above/],

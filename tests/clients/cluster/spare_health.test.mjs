@@ -64,9 +64,12 @@ describe("the health of a spare", () => {
   test(
     "a spare of an older release is live when it starts alone",
     { skip: skipWithoutRelease(RELEASE) },
-    withCluster({}, async ({ cluster }) => {
+    withCluster({ start: false }, async ({ cluster }) => {
+      const released = { bin: unpack(RELEASE, cluster.folder) };
+      for (const node of cluster.nodes) Object.assign(node, released).start();
+      await cluster.allReady();
       const spare = await new Fleet(cluster).create();
-      Object.assign(spare, { bin: unpack(RELEASE, cluster.folder) }).start();
+      Object.assign(spare, released).start();
       await cluster.ready(spare);
       await spare.term();
       await Promise.all(cluster.others(spare).map((node) => node.kill9()));

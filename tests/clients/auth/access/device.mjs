@@ -33,9 +33,9 @@ export class Device {
   }
 
   get auth() {
-    return this.account
-      ? { token: token(this.key, { sub: this.account, exp: Math.floor(Date.now() / 1000) + 86_400, ...this.claims }) }
-      : {};
+    // Each token is newer than the one before, even within a second.
+    const exp = Math.floor(Date.now() / 1000) + 86_400 + this.verdict.step;
+    return this.account ? { token: token(this.key, { sub: this.account, exp, ...this.claims }) } : {};
   }
 
   get rights() {
@@ -62,7 +62,7 @@ export class Device {
   }
 
   publishInfo() {
-    if ("info" in this.claims) this.tenant.user(this.account).info = this.claims.info ?? undefined;
+    if ("info" in this.claims) this.tenant.setInfo(this.account, this.claims.info ?? undefined);
   }
 
   /// Recovers the session if the device has one.

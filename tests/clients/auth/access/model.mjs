@@ -1,4 +1,5 @@
 // The state of one namespace as the manual describes it, and the events that are due to its sessions and to `/v1/events`.
+import { isDeepStrictEqual } from "node:util";
 import { aNumber, aString } from "./match.mjs";
 import { hasRoom, mayRead, receives, sees } from "./table.mjs";
 
@@ -145,6 +146,17 @@ export class Tenant {
     for (const room of this.roomsOf(user).filter((room) => !this.isLarge(room))) {
       const data = { room: room.name, user, seen: profile.seen };
       for (const session of this.watchers(room, user)) session.expect(online ? "online" : "offline", data, options);
+    }
+  }
+
+  setInfo(user, info) {
+    if (isDeepStrictEqual(this.user(user).info, info)) return;
+    this.user(user).info = info;
+    for (const room of this.roomsOf(user).filter((room) => !this.isLarge(room))) {
+      const data = { room: room.name, user, info: info ?? null };
+      for (const session of this.watchers(room, user)) session.expect("moim:profile", data);
+      for (const session of this.sessionsOf(user).filter((session) => receives(session, room)))
+        session.expect("moim:profile", data, { optional: true });
     }
   }
 

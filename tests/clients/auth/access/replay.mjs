@@ -1,5 +1,5 @@
 // src/docs/reference/events.md#replay: turns the events that a session missed into those that its replay must or may have.
-import { aNumber, inAnyOrder, maybe, oneOf } from "./match.mjs";
+import { aNumber, anything, inAnyOrder, maybe, oneOf } from "./match.mjs";
 import { countsOf, emojisOf, shown } from "./messages.mjs";
 import { hasRoom, mayRead, receives, sees } from "./table.mjs";
 import { anySummary } from "./views.mjs";
@@ -76,9 +76,13 @@ function currentState(session, room) {
   ];
   for (const [user, { mark }] of receives(session, room) ? room.members : []) {
     if (user === session.user || !sees(session, room, user) || session.tenant.isLarge(room)) continue;
-    const { online, seen } = session.tenant.user(user);
+    const { online, seen, info = null } = session.tenant.user(user);
     events.push([online ? "online" : "offline", { user, seen }], ["moim:receipt", { user, id: mark }]);
+    events.push(["moim:profile", { user, info }]);
   }
+  // The user's own profile can change in the gap, and again with the token that it returns with.
+  const ownProfile = ["moim:profile", { user: session.user, info: anything }];
+  events.push(ownProfile, ownProfile);
   return events.map(([event, data]) => ({ event, data: { room: room.name, ...data }, optional: true }));
 }
 

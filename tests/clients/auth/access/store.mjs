@@ -53,7 +53,7 @@ function checkRoom(session, room, entry, { messages, hasOlder, receipts }, compa
   const details = views.details(session, room);
   const unread = (count) => details.unread <= count && count <= details.unread + late.length;
   const only = room.members.has(session.user) ? undefined : "session";
-  // No event reports a new `info`, or the end of a profile.
+  // No event reports the end of a profile, or a change while it is hidden.
   compare("entry", entry, {
     ...details,
     unread: late.length > 0 ? unread : details.unread,
