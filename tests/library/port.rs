@@ -160,7 +160,7 @@ async fn register_room_events(socket: SocketRef) {
         socket.to(room).emit("said", &text).await.ok();
     });
     socket.on("shout", async |io: SocketIo, Data::<(String, Value)>((room, text)), ack: AckSender| {
-        io.within(room).except("muted").emit("said", &text).await.ok();
+        io.within(room).except("away").emit("said", &text).await.ok();
         ack.send(&true).ok();
     });
     socket.on("who", async |io: SocketIo, Data::<String>(room), ack: AckSender| {

@@ -82,7 +82,7 @@ function rooms(socket, io) {
   on("team", (team) => (socket.data.team = team));
   socket.on("me", (callback) => callback(socket.data.user, socket.data.team, joined(), socket.recovered));
   socket.on("say", (room, text) => socket.to(room).emit("said", text));
-  on("shout", (room, text) => io.in(room).except("muted").emit("said", text));
+  on("shout", (room, text) => io.in(room).except("away").emit("said", text));
   socket.on("who", async (room, callback) => {
     const all = await io.in(room).fetchSockets();
     callback(all.map((other) => [other.data.user, other.data.team, other.rooms.size]).sort());

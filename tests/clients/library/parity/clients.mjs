@@ -94,15 +94,15 @@ export async function tour(urls) {
   await settle(...all);
 
   for (const player of all) await player.call("join", "oak");
-  await eve.call("join", "muted");
+  await eve.call("join", "away");
   await bob.call("team", "red");
   await ada.call("who", "oak");
   for (let n = 0; n < 200; n++) ada.socket.emit("say", "oak", n);
-  await ada.call("shout", "oak", "not for the muted");
+  await ada.call("shout", "oak", "not for those away");
   await ada.call("shout", bob.socket.id, "for bob");
   await settle(...all);
   await ada.call("gather", "oak");
-  await ada.call("scatter", "muted");
+  await ada.call("scatter", "away");
   await bob.call("leave", "oak");
   for (const player of all) await player.call("me");
   for (const room of ["hall", "oak"]) await ada.call("shout", room, room);
@@ -110,7 +110,7 @@ export async function tour(urls) {
   await settle(...all);
 
   await ada.call("join", "watchers");
-  ada.socket.emit("kick", "muted");
+  ada.socket.emit("kick", "away");
   await ada.next("offline", (user) => user === "eve");
   bob.socket.disconnect();
   await ada.next("offline", (user) => user === "bob");
