@@ -24,9 +24,13 @@ function hasPrefix(bytes, start, prefix) {
   return true;
 }
 
-/** Besides the server's events, it emits `disconnect`, and `ack` with the name of the request and its ack, or none after a timeout. */
+/**
+ * Besides the server's events, it emits `connect`, `disconnect`, and `ack` with the name of the request and its ack, or none after a
+ * timeout.
+ */
 export class LightSocket extends EventEmitter {
   connected = false;
+  recovered = false;
   /** False once it no longer reconnects. */
   active = true;
   route;
@@ -60,6 +64,17 @@ export class LightSocket extends EventEmitter {
     clearTimeout(this.#timer);
     if (this.connected) this.#tcp.end(frame("41"));
     else this.#tcp.destroy();
+  }
+
+  /** Drops the connection as a network failure would, and stays away until `resume`. */
+  suspend() {
+    this.active = false;
+    this.#tcp.destroy();
+  }
+
+  resume() {
+    this.active = true;
+    this.#open();
   }
 
   #request({ event, payload, ms }, callback) {
@@ -172,8 +187,11 @@ export class LightSocket extends EventEmitter {
       this.#failedAttempts = 0;
       this.#send(`40${JSON.stringify({ user: this.#options.user, ...this.#session })}`);
     } else if (packet.startsWith("40")) {
-      this.#session.pid = JSON.parse(packet.slice(2)).pid;
+      const { pid } = JSON.parse(packet.slice(2));
+      this.recovered = pid !== undefined && pid === this.#session.pid;
+      this.#session.pid = pid;
       this.connected = true;
+      this.emit("connect");
     } else if (/^(1|41|44)/.test(packet)) {
       // The library does not return after DISCONNECT or CONNECT_ERROR.
       this.active &&= packet === "1";
