@@ -11,6 +11,7 @@ import {
   addHistory,
   percentile,
   processorTime,
+  round,
   startSending,
   sum,
   useTokens,
@@ -29,7 +30,6 @@ const RECOVERY_WAIT = { within: 180_000, every: 200 };
 export const RECOMMENDED_SETUP = { client: RECOMMENDED_OPTIONS, balancer: { mode: "offered" } };
 
 const openFiles = ({ pid }) => readdirSync(`/proc/${pid}/fd`).length;
-const round = (number, digits = 0) => Number(number.toFixed(digits));
 const roundedPercentile = (numbers, share) => round(percentile(numbers, share) ?? 0);
 
 /** Does what `withBalancedClients` does, on a new cluster that holds `history` messages. */

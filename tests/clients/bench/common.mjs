@@ -25,6 +25,7 @@ export function processorTime({ pid }) {
 }
 
 export const sum = (numbers) => numbers.reduce((a, b) => a + b, 0);
+export const round = (number, digits = 0) => Number(number.toFixed(digits));
 export const median = (numbers) => numbers.toSorted((a, b) => a - b)[numbers.length >> 1];
 
 /// Prints figures, one on each line.

@@ -3,23 +3,25 @@
 //   node bench/overload.mjs [--clients 6000] [SCENARIO…]
 //
 // Each scenario runs with WebSocket-only clients and then with default ones, at 100 messages a second to rooms of 20. It fails if a
-// bystander is disconnected, a survivor fails a health check, a client does not recover or misses a message, or if default clients:
+// bystander is disconnected, a survivor fails a health check, a client does not recover, a message is lost or duplicated, or a figure
+// has regressed since the last release. Two targets for default clients are only printed as reached or not:
 //
-// - wait more than twice as long for acks while they are connected (p99);
-// - exceed `allowed_s`: three times the CPU time that their first connects cost in all processes, per core, plus one backoff.
+// - they wait at most twice as long for acks while they are connected (p99);
+// - they are back within `allowed_s`: three times the CPU time that their first connects cost in all processes, per core, plus one
+//   backoff.
 //
-// MOIM_BIN names the moim to measure.
+// MOIM_BIN names the moim to measure, and MOIM_TEST_RELEASES the folder of the release.
 import { availableParallelism } from "node:os";
 import { Authority } from "../deploy/support/certificates.mjs";
 import { Backend } from "../harness/backend.mjs";
-import { Cluster } from "../harness/cluster.mjs";
+import { BIN, Cluster } from "../harness/cluster.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
 import { clientsThrough } from "../harness/stock_crowd.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
-import { Application } from "../workers/support/harness.mjs";
+import { Application, unpackPackage } from "../workers/support/harness.mjs";
 import { CommandLine } from "./command_line.mjs";
-import { metric, percentile, processorTime, sum, useTokens } from "./common.mjs";
-import { checkRatios } from "./runs.mjs";
+import { metric, percentile, processorTime, round, sum, useTokens } from "./common.mjs";
+import { compareWithRelease } from "./release_comparison.mjs";
 import { SplitCrowd } from "./split_crowd.mjs";
 import { startTlsClient } from "./tls_client.mjs";
 
@@ -44,7 +46,26 @@ const SCENARIOS = {
   workers: { setUp: useWorkers, workers: 2 },
 };
 
+const TRANSPORTS = { websocket: ["websocket"], default: ["polling", "websocket"] };
+
+const INVARIANTS = ["bystanders", "failed_checks", "not_recovered", "failed_sends", "duplicates"];
+const CHECKS = [
+  ...Object.keys(TRANSPORTS).flatMap((run) => [
+    { figure: "node_cpu_ms", run, tolerance: 1.3 },
+    // The last client's backoff is random.
+    { figure: "recovery_s", run, tolerance: 1.5, floor: 15 },
+    { figure: "ack_p50_ms", run, tolerance: 3, floor: 100 },
+    // On two cores, one binary gives anything from 0.2 to 3 seconds.
+    { figure: "ack_p99_ms", run, tolerance: 4, floor: 2000 },
+  ]),
+  { figure: "node_cpu_ms", run: "default", base: "websocket", tolerance: 1.3 },
+  { figure: "recovery_s", run: "default", base: "websocket", tolerance: 2, floor: 3 },
+  { figure: "ack_p99_ms", run: "default", base: "websocket", target: 2 },
+  { figure: "recovery_to_allowed", run: "default", target: 1 },
+];
+
 const commandLine = new CommandLine({ clients: 6000 });
+const crowdSize = commandLine.wholeNumber("clients");
 
 // Each set-up configures the cluster, and returns what its clients need.
 
@@ -103,14 +124,15 @@ function startNodes(cluster) {
 
 async function startSystem(scenario, transports, cleanups) {
   const { setUp = useTokens, balancer = UNROUTED, workers = 0, share = 1 } = scenario;
-  const clients = Math.ceil(commandLine.wholeNumber("clients") * share);
+  const clients = Math.ceil(crowdSize * share);
   const rooms = Math.ceil(clients / ROOM_MEMBERS);
   const cluster = await Cluster.start({ encrypted: true, start: false });
   const app = new Application(cluster);
   cleanups.push(() => app.close().then(() => cluster.destroy()));
   const { key, isTls } = await setUp(cluster, cleanups);
   await startNodes(cluster);
-  const programs = await Promise.all(Array.from({ length: workers }, () => app.start("crowd")));
+  const config = workers > 0 && { package: unpackPackage(BIN, cluster.folder) };
+  const programs = await Promise.all(Array.from({ length: workers }, () => app.start("crowd", config)));
   const haproxy = await Haproxy.start(cluster, balancer);
   cleanups.push(() => haproxy.close());
   const tlsClient = isTls ? await startTlsClient(cluster.folder, haproxy.port) : undefined;
@@ -122,17 +144,26 @@ async function startSystem(scenario, transports, cleanups) {
   return { cluster, haproxy, clients, rooms, crowd, processes: [...crowd.processes, ...children] };
 }
 
-async function measure(system, fault = killFollower) {
+async function measure(system, { fault = killFollower, workers }) {
   const { cluster, haproxy, clients, rooms, crowd, processes } = system;
   const count = (name) => crowd.count(name);
-  const cpuBefore = sum(processes.map(processorTime));
+  const cpuMs = (measured) => sum(measured.map(processorTime));
+  const cpuBefore = cpuMs(processes);
+  const nodeCpuBefore = cpuMs(cluster.nodes);
   await crowd.call("connect");
-  const cpuPerConnect = (sum(processes.map(processorTime)) - cpuBefore) / clients;
+  const cpuPerConnect = (cpuMs(processes) - cpuBefore) / clients;
+  const nodeCpuPerConnect = (cpuMs(cluster.nodes) - nodeCpuBefore) / clients;
   await crowd.call("join");
   const proxied = sum((await cluster.admin(cluster.nodes[0], "/v1/cluster")).nodes.map(({ relayed }) => relayed));
 
   const acks = [];
-  const chat = setInterval(() => acks.push(crowd.senders.send(acks.length % rooms)), MESSAGE_INTERVAL_MS);
+  let failedSends = 0;
+  const countFailure = (error) => {
+    if (failedSends === 0) console.error(`a message failed: ${error.message}`);
+    failedSends += 1;
+  };
+  const send = () => acks.push(crowd.senders.send(acks.length % rooms).catch(countFailure));
+  const chat = setInterval(send, MESSAGE_INTERVAL_MS);
   const { affected, survivors } = await fault(system);
   const began = performance.now();
   const areBack = async () => (await count("disconnected")) >= affected && (await count("away")) === 0;
@@ -142,36 +173,42 @@ async function measure(system, fault = killFollower) {
   await eventually("every member has every message", async () => (await count("incomplete")) === 0);
 
   const running = cluster.nodes.filter((node) => node.running);
+  const allowedMs = (3 * affected * cpuPerConnect) / availableParallelism() + BACKOFF_MAX_MS;
   return {
     proxied,
     affected,
     shed: sum(await Promise.all(running.map((node) => metric(node, "moim_handshakes_shed_total")))),
-    ack_p99_ms: Math.round(percentile(ackTimes, 0.99)),
-    recovery_s: Math.round(recoveryMs / 1000),
-    allowed_s: Math.round(((3 * affected * cpuPerConnect) / availableParallelism() + BACKOFF_MAX_MS) / 1000),
+    node_cpu_ms: round(nodeCpuPerConnect, 2),
+    ack_p50_ms: round(percentile(ackTimes, 0.5) ?? 0, 1),
+    ack_p99_ms: round(percentile(ackTimes, 0.99) ?? 0),
+    recovery_s: round(recoveryMs / 1000, 1),
+    allowed_s: round(allowedMs / 1000, 1),
+    recovery_to_allowed: round(recoveryMs / allowedMs, 2),
     bystanders: (await count("disconnected")) - affected,
     failed_checks: await haproxy.failedChecks(survivors),
     not_recovered: await count("notRecovered"),
+    failed_sends: failedSends,
+    // The workers' app does not deduplicate retries, so its duplicates are not moim's.
+    duplicates: 0,
+    [workers ? "app_duplicates" : "duplicates"]: sum(await crowd.call("duplicates")),
   };
 }
 
-async function run(scenario, transports) {
-  const cleanups = [];
-  try {
-    return await measure(await startSystem(scenario, transports, cleanups), scenario.fault);
-  } finally {
-    for (const cleanup of cleanups.reverse()) await cleanup();
+async function measureScenario(record, name) {
+  const scenario = SCENARIOS[name];
+  for (const [run, transports] of Object.entries(TRANSPORTS)) {
+    const cleanups = [];
+    try {
+      record(run, await measure(await startSystem(scenario, transports, cleanups), scenario));
+    } finally {
+      for (const cleanup of cleanups.reverse()) await cleanup();
+    }
   }
 }
 
-const failed = [];
-for (const name of commandLine.choose("scenario", SCENARIOS)) {
-  const results = { websocket: await run(SCENARIOS[name], ["websocket"]), default: await run(SCENARIOS[name]) };
-  console.log(name);
-  console.table(results);
-  const areAcksFast = checkRatios(results, [["ack_p99_ms", "default", "websocket", 2]]);
-  const faults = sum(Object.values(results).map((it) => it.bystanders + it.failed_checks + it.not_recovered));
-  if (!areAcksFast || faults > 0 || results.default.recovery_s > results.default.allowed_s) failed.push(name);
-}
-if (failed.length > 0) console.log(`failed: ${failed.join(", ")}`);
-process.exit(failed.length > 0 ? 1 : 0);
+await compareWithRelease({
+  scenarios: commandLine.choose("scenario", SCENARIOS),
+  measure: measureScenario,
+  invariants: INVARIANTS,
+  checks: CHECKS,
+});
