@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
 # Runs what scripts/test.sh leaves out: long campaigns, random faults, and what has to be compiled or downloaded for it alone. A part
 # that fails does not keep the others from running. A failure prints the seed that leads to it. Run scripts/build-releases.sh
-# first, or the upgrades from releases are skipped.
+# first, or the upgrades from releases are skipped, and crowd, balancer and overload fail.
+#
+# Those three compare their figures with the last release. They fail on a broken invariant or a regression, but not on a missed target.
+# An apparent regression is measured up to twice more, which adds to the minutes below.
 #
 #   scripts/nightly.sh [PART…]      # all parts unless some are named
 #
@@ -15,12 +18,13 @@
 #   kubernetes 20  rollouts, scaling and a restore on a real control plane (as root; fetched with micromamba)
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   soak      62   an hour of steady load, in whose second half memory, disk and open files must be level
+#   visits    20   a million short visits, whose second half adds at most a tenth to memory and disk
 #   aged      20   upgrades from each release in MOIM_TEST_RELEASES and rollbacks, with a million messages
-#   crowd     20   rolling restarts and upgrades in place under 3,000 to 30,000 clients, beside a release; a rolling restart under
-#                  9,000 with the recommended options behind HAProxy; a crash under 10,000
-#   balancer  10   6,000 default clients beside WebSocket-only ones, behind the shipped HAProxy file and round robin: their cost, an
+#   crowd     30   rolling restarts and upgrades in place under 3,000 to 30,000 clients, beside a release; a rolling restart under
+#                  9,000 with the recommended options behind HAProxy; a crash under 10,000; the replacement of all machines
+#   balancer  20   6,000 default clients beside WebSocket-only ones, behind the shipped HAProxy file and round robin: their cost, an
 #                  upgrade in place, a crash and a rolling restart
-#   overload  45   6,000 stock clients behind HAProxy reconnect at once: after crashes and restarts, with TLS, a hook and workers
+#   overload  75   6,000 stock clients behind HAProxy reconnect at once: after crashes and restarts, with TLS, a hook and workers
 #   company   15   2,000 users log in at once and load their rooms, then a rolling restart and a crash; also with ten times the rooms,
 #                  and with a tenth of the auth hook's capacity
 #   peer      13   our log beside an independent one, on the same random operations
@@ -71,6 +75,11 @@ hosts() {
 soak() {
   cargo build --release --locked && install_npm_packages &&
     MOIM_BIN=$PWD/target/release/moim npm run nightly:soak --prefix tests/clients
+}
+
+visits() {
+  cargo build --release --locked && install_npm_packages &&
+    MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/visits.mjs
 }
 
 aged() {
@@ -133,7 +142,7 @@ systems() {
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 
-ALL_PARTS=(store clients kubernetes hosts soak aged crowd balancer overload company peer fuzz release packaging systems)
+ALL_PARTS=(store clients kubernetes hosts soak visits aged crowd balancer overload company peer fuzz release packaging systems)
 parts=("$@")
 [ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do

@@ -36,7 +36,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [store, clients, kubernetes, hosts, soak, aged, crowd, balancer, overload, company, peer, fuzz, release, packaging, systems]
+        part: [store, clients, kubernetes, hosts, soak, visits, aged, crowd, balancer, overload, company, peer, fuzz, release, packaging, systems]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The same container as in ci.yml.
