@@ -26,11 +26,14 @@ export class AuditedCrowd {
   #rooms = new Map();
   /** Each message by its text. `awaited` has the members that have not received it, and `waitMs` its longest wait so far. */
   #messages = new Map();
+  /** The socket id of each member that has kept its session during this measurement. */
+  #sessions = new Map();
+  #stopSending;
 
   /** The clients use the client module if `usesModule`, and else the recommended options and `retries`. */
-  constructor(url, count, { usesModule = false } = {}) {
-    const roomCount = Math.ceil(count / ROOM_MEMBERS);
-    this.#members = Array.from({ length: count }, (_, nth) => {
+  constructor({ url, clients, usesModule = false }) {
+    const roomCount = Math.ceil(clients / ROOM_MEMBERS);
+    this.#members = Array.from({ length: clients }, (_, nth) => {
       const room = `room-${nth % roomCount}`;
       const auth = { user: `user-${nth}` };
       const member = usesModule
@@ -40,6 +43,10 @@ export class AuditedCrowd {
       member.socket.on("message", ({ text }) => {
         const message = this.#messages.get(text);
         if (message.awaited.delete(member)) message.waitMs = performance.now() - message.sentAt;
+      });
+      member.socket.on("connect", () => {
+        const { recovered, id } = member.socket;
+        if (!recovered || id !== this.#sessions.get(member)) this.#sessions.delete(member);
       });
       return member;
     });
@@ -59,36 +66,36 @@ export class AuditedCrowd {
     await this.#flushRooms();
   }
 
-  /**
-   * Lets the clients take turns to send `rate` messages a second, during `event` and until all are connected again. Fails unless
-   * every message is acknowledged. A message has one delivery for each member of its room, including the sender. A wait lasts from
-   * the send to the ack or to a delivery, so a delivery that never happens has none. The counts of duplicates and of clients include
-   * earlier measurements.
-   */
-  async measure(rate, event) {
+  /** Lets the clients take turns to send `rate` messages a second. */
+  startMeasuring(rate) {
     const members = this.#members;
-    const stopSending = startSending(rate, (nth) => this.#send(members[nth % members.length]));
-    let sending;
-    try {
-      await event();
-      await eventually("all clients are connected", () => members.every(({ socket }) => socket.connected));
-    } finally {
-      sending = stopSending();
-    }
-    const messages = await within(PATIENCE, "all messages are acknowledged", sending);
+    this.#sessions = new Map(members.map((member) => [member, member.socket.id]));
+    for (const member of members) member.duplicates = 0;
+    this.#stopSending = startSending(rate, (nth) => this.#send(members[nth % members.length]));
+  }
+
+  /**
+   * Stops sending once all clients are connected, and returns the figures since `startMeasuring`. Fails unless every message is
+   * acknowledged. A message has one delivery for each member of its room, including the sender. A wait lasts from the send to the ack
+   * or to a delivery, so a delivery that never happens has none.
+   */
+  async stopMeasuring() {
+    const members = this.#members;
+    await eventually("all clients are connected", () => members.every(({ socket }) => socket.connected));
+    const messages = await within(PATIENCE, "all messages are acknowledged", this.#stopSending());
     const failed = messages.find(({ error }) => error);
     if (failed) throw failed.error;
     await this.#flushRooms();
     const missed = () => sum(messages.map(({ awaited }) => awaited.size));
     await eventually("all deliveries", () => missed() === 0, LATE_DELIVERY_WAIT).catch(() => {});
-    const disconnected = members.filter(({ disconnects }) => disconnects > 0);
+    const disconnected = members.filter(({ gaps }) => gaps.length > 0);
     const gaps = members.flatMap(({ gaps }) => gaps.splice(0));
     return {
       deliveries: sum(messages.map(({ room }) => this.#rooms.get(room).length)),
       missed: missed(),
       duplicates: sum(members.map(({ duplicates }) => duplicates)),
       disconnected: disconnected.length,
-      kept: disconnected.filter(({ hasLostSession }) => !hasLostSession).length,
+      kept: disconnected.filter((member) => this.#sessions.has(member)).length,
       medianGapMs: percentile(gaps, 0.5),
       p99GapMs: percentile(gaps, 0.99),
       longestWaitMs: messages.reduce((longest, { waitMs }) => Math.max(longest, waitMs), 0),
@@ -96,6 +103,7 @@ export class AuditedCrowd {
   }
 
   close() {
+    this.#stopSending?.();
     for (const { socket } of this.#members) socket.disconnect();
   }
 

@@ -123,6 +123,13 @@ for (const [name, { users, args }] of Object.entries(COMPANY_VARIANTS)) {
   });
 }
 
+test("used_clients.mjs takes the clients of the chat and of workers through every step", async () => {
+  const script = fileURLToPath(new URL("../bench/used_clients.mjs", import.meta.url));
+  const { stdout } = await run(process.execPath, [script, "--clients", "50"], { timeout: 300_000 });
+  assert.deepEqual(stdout.match(/(?<=^== )\w+/gm), ["chat", "workers", "recovery"]);
+  assert.match(stdout, /^replay of 100 messages .* KiB .* target 1\.65: (not )?reached$/m);
+});
+
 test("a summary's ratio is the quotient of the medians beside it, and is empty without a figure", () => {
   const runs = [[1, 2], [2, 4], [4, 1]].map(([moim, node]) => ({ moim: { rate: moim }, node: { rate: node } }));
   assert.equal(formatSummary([{ title: "ramp", runs }], ["node", "failed"]).split("\n").at(-1), "| ramp: rate | 2 | 2 | 1 |  |  |");

@@ -6,6 +6,7 @@ import { createServer } from "node:http";
 import { Server } from "socket.io";
 import { AuditedCrowd } from "../bench/audited_crowd.mjs";
 import { Crowd } from "../bench/company/crowd.mjs";
+import { medianAndRange } from "../bench/page/markdown.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const CLIENTS = 5;
@@ -24,25 +25,38 @@ test("the crowd counts missed deliveries, duplicates and lost sessions", async (
     });
   });
   await once(http, "listening");
-  const crowd = new AuditedCrowd(`http://127.0.0.1:${http.address().port}`, CLIENTS);
+  const crowd = new AuditedCrowd({ url: `http://127.0.0.1:${http.address().port}`, clients: CLIENTS });
   t.after(() => {
     crowd.close();
     return io.close();
   });
   await crowd.join();
+  async function measure(event) {
+    crowd.startMeasuring(100);
+    await event();
+    const { missed, duplicates, disconnected, kept } = await crowd.stopMeasuring();
+    return { missed, duplicates, disconnected, kept };
+  }
 
   mistakes.push("skip the sender", "repeat", "skip the sender");
-  const { missed, duplicates } = await crowd.measure(100, () =>
-    eventually("the mistakes", () => mistakes.length === 0),
-  );
-  assert.deepEqual({ missed, duplicates }, { missed: 2, duplicates: CLIENTS });
+  const mistaken = await measure(() => eventually("the mistakes", () => mistakes.length === 0));
+  assert.deepEqual(mistaken, { missed: 2, duplicates: CLIENTS, disconnected: 0, kept: 0 });
 
-  const { disconnected, kept } = await crowd.measure(100, () => {
+  const { disconnected, kept } = await measure(() => {
     const [socket] = io.sockets.sockets.values();
     socket.conn.close();
     return once(io, "connection");
   });
   assert.deepEqual({ disconnected, kept }, { disconnected: 1, kept: 0 });
+
+  const undisturbed = await measure(() => {});
+  assert.deepEqual(undisturbed, { missed: 0, duplicates: 0, disconnected: 0, kept: 0 }, "each measurement starts anew");
+});
+
+test("a time is the median of its runs, with their range", () => {
+  assert.equal(medianAndRange([81, 217, 77, 9.5, 1330]), "81 (9.5–1,330)");
+  assert.equal(medianAndRange([undefined, 81]), "81");
+  assert.equal(medianAndRange([undefined]), "n/a");
 });
 
 test("the company's crowd retries a refusal, and counts missed deliveries and stray disconnects", async (t) => {

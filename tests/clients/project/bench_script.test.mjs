@@ -1,4 +1,4 @@
-// scripts/bench.sh: its refusals, and its deploy and company sections on a small scale. Nothing here depends on the machine's speed.
+// scripts/bench.sh: its refusals, and its deploy, memory and company sections on a small scale. Nothing here depends on the machine's speed.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -36,18 +36,20 @@ test("the deploy section shows that moim misses nothing and keeps every session"
   assert.equal(heading, "## Rolling restart and crash");
   const [header, , ...rows] = table.split("\n").map((line) => line.slice(2, -2).split(" | "));
   assert.deepEqual(header, [
-    "60 clients, 100 messages/s",
+    "60 clients, 100 messages/s, 1 run",
     "moim, client module",
     "moim, plain client",
     "Node.js with Redis Streams",
   ]);
   assert.deepEqual(
     rows.map(({ length }) => length),
-    Array(12).fill(4),
+    Array(22).fill(4),
   );
   for (const column of [1, 2]) {
     const moim = Object.fromEntries(rows.map((row) => [row[0], row[column]]));
-    for (const event of ["Rolling restart", "Crash"]) {
+    assert.match(moim["Upgrade in place: missed deliveries"], /^0 of [1-9]/);
+    assert.equal(moim["Upgrade in place: clients disconnected"], "0");
+    for (const event of ["Crash", "Rolling restart", "Busy restart"]) {
       assert.match(moim[`${event}: missed deliveries`], /^0 of [1-9]/);
       // The client library may repeat an event that arrives just as its connection drops.
       assert.match(moim[`${event}: duplicate deliveries`], /^\d+$/);
@@ -56,8 +58,16 @@ test("the deploy section shows that moim misses nothing and keeps every session"
         assert.match(moim[`${event}: ${time} (ms)`], /^[\d,.]+$/);
     }
   }
-  const [, , , peerSessions] = rows.find(([label]) => label === "Crash: sessions kept");
-  assert.match(peerSessions, /^0 of [1-9]/, "a killed Node.js server has stored no sessions");
+  const peer = Object.fromEntries(rows.map((row) => [row[0], row[3]]));
+  assert.equal(peer["Upgrade in place: longest wait (ms)"], "n/a");
+  assert.match(peer["Crash: sessions kept"], /^0 of [1-9]/, "a killed Node.js server has stored no sessions");
+});
+
+test("the memory section takes both sides through a replay and a history page", { skip }, async () => {
+  const { code, stdout, stderr } = await bench(["--quick", "memory"]);
+  assert.equal(code, 0, stderr);
+  assert.match(stdout, /^\| Total with used clients \(MiB\)( \| [\d,.]+){3} \|$/m);
+  assert.match(stdout, /^\| Growth per used client \(KiB\)( \| -?[\d,.]+){2} \|/m);
 });
 
 test("in the company section, everybody loads their rooms and misses nothing in a restart and a crash", async () => {
@@ -98,12 +108,13 @@ test("a failed section is reported, and the next one still runs", { skip }, asyn
 test("--help lists the sections", async () => {
   const { code, stdout } = await bench(["--help"]);
   assert.equal(code, 0);
-  assert.match(stdout, /^ {2}deploy .+\n {2}comparison .+\n {2}sizing .+\n {2}company /m);
+  assert.match(stdout, /^ {2}deploy .+\n {2}comparison .+\n {2}memory .+\n {2}sizing .+\n {2}company /m);
 });
 
 test("an unknown section or option is refused", async () => {
   await assertRefused(bench(["deploy", "speed"]), /^bench\.sh: there is no section speed; choose from deploy, /);
   await assertRefused(bench(["--fast"]), /^bench\.sh: .*--fast/);
+  await assertRefused(bench(["--runs", "0"]), /^bench\.sh: --runs is a whole number from 1/);
 });
 
 test("a missing program is refused with its package", async () => {

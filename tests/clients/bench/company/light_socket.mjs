@@ -24,10 +24,7 @@ function hasPrefix(bytes, start, prefix) {
   return true;
 }
 
-/**
- * Besides the server's events, it emits `connect`, `disconnect`, and `ack` with the name of the request and its ack, or none after a
- * timeout.
- */
+/** Besides the server's events, it emits `disconnect`, and `ack` with the name of the request and its ack, or none after a timeout. */
 export class LightSocket extends EventEmitter {
   connected = false;
   recovered = false;
@@ -191,7 +188,6 @@ export class LightSocket extends EventEmitter {
       this.recovered = pid !== undefined && pid === this.#session.pid;
       this.#session.pid = pid;
       this.connected = true;
-      this.emit("connect");
     } else if (/^(1|41|44)/.test(packet)) {
       // The library does not return after DISCONNECT or CONNECT_ERROR.
       this.active &&= packet === "1";

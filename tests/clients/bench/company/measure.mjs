@@ -3,8 +3,8 @@ import { availableParallelism } from "node:os";
 import { Cluster } from "../../harness/cluster.mjs";
 import { PATIENCE, eventually, within } from "../../harness/wait.mjs";
 import { DEFAULT_DRAIN, processorTime, sum, writesSettled } from "../common.mjs";
+import { CrowdProcess } from "../crowd_process.mjs";
 import { Bystanders } from "./bystanders.mjs";
-import { CrowdProcess } from "./crowd_process.mjs";
 import { LimitedHook } from "./hook.mjs";
 import { Layout, importCompany } from "./layout.mjs";
 import { Probes } from "./probes.mjs";
@@ -31,7 +31,8 @@ async function startSystem({ users, roomsPerUser, hookRate, isQuick }, cleanups)
   if (!isQuick) await writesSettled(cluster.nodes);
 
   const ports = cluster.nodes.map(({ client }) => client);
-  const crowd = new CrowdProcess({ ports, users, roomsPerUser });
+  // In this process, the crowd would delay the bystanders and the auth hook.
+  const crowd = new CrowdProcess(new URL("crowd.mjs", import.meta.url), "Crowd", { ports, users, roomsPerUser });
   cleanups.push(() => crowd.close());
   const bystanders = new Bystanders(ports);
   cleanups.push(() => bystanders.close());

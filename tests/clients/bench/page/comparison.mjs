@@ -3,12 +3,11 @@ import { median } from "../common.mjs";
 import { NODE_CHAT } from "../peer/node_cluster.mjs";
 import { warmUp } from "../peer/scenarios.mjs";
 import { withStack } from "../peer/stack.mjs";
-import { count, figure } from "./markdown.mjs";
+import { comparisonRow, count } from "./markdown.mjs";
 
 const STEADY_RATE = 1000;
 const RAMP_START_RATE = 2000;
 const SMALL_ROOMS = "ramp --rooms 200 --members 5 --p99-ms 250";
-const CONNECTS_PER_SECOND = 1000;
 
 const LOAD_ROWS = {
   "Messages/s to 200 rooms of 5, p99 within 250 ms": ({ highestRates }) => median(highestRates),
@@ -18,14 +17,6 @@ const LOAD_ROWS = {
   "CPU per join or leave, busiest process (µs)": ({ joins }) =>
     joins.cpu_seconds_per_1000_requests * 1000 * joins.busiest_share,
 };
-
-/** Only one stack exists at a time. `history` applies to moim, because the peer keeps none. */
-async function measureBoth(history, work) {
-  return [
-    await withStack({ name: "moim", history }, work),
-    await withStack({ name: "node", command: NODE_CHAT }, work),
-  ];
-}
 
 async function measureLoad(stack, { seconds, stepSeconds, steps, ramps }) {
   await warmUp(stack);
@@ -41,19 +32,17 @@ async function measureLoad(stack, { seconds, stepSeconds, steps, ramps }) {
 
 export const comparison = {
   title: "Comparison with Node.js and Redis",
-  summary: "throughput, joins and memory, beside Node.js with Redis Streams",
+  summary: "throughput and joins, beside Node.js with Redis Streams",
   programs: ["redis-server"],
-  full: { history: 1_000_000, idleClients: 5000, seconds: 10, stepSeconds: 5, steps: 30, ramps: 3, openFiles: 6000 },
-  quick: { history: 10_000, idleClients: 500, seconds: 1, stepSeconds: 1, steps: 2, ramps: 1, openFiles: 2000 },
+  full: { history: 1_000_000, seconds: 10, stepSeconds: 5, steps: 30, ramps: 3, openFiles: 2000 },
+  quick: { history: 10_000, seconds: 1, stepSeconds: 1, steps: 2, ramps: 1, openFiles: 2000 },
   header: () => ["", "moim", "Node.js with Redis Streams", "Ratio"],
   async run(sizes, addRow) {
-    const addComparison = (label, [ours, theirs]) =>
-      addRow(label, figure(ours), figure(theirs), (ours / theirs).toFixed(2));
-    const loads = await measureBoth(sizes.history, (stack) => measureLoad(stack, sizes));
-    for (const [label, select] of Object.entries(LOAD_ROWS)) addComparison(label, loads.map(select));
-    // Both sides get new processes, because used ones would reuse memory that they have freed.
-    const connect = `connect --sockets ${sizes.idleClients} --rate ${CONNECTS_PER_SECOND}`;
-    const memory = await measureBoth(0, async (stack) => (await stack.bench(connect)).kib_per_socket);
-    addComparison("Memory per idle client, all processes (KiB)", memory);
+    const measure = (stack) => measureLoad(stack, sizes);
+    const sides = [
+      await withStack({ name: "moim", history: sizes.history }, measure),
+      await withStack({ name: "node", command: NODE_CHAT }, measure),
+    ];
+    for (const [label, select] of Object.entries(LOAD_ROWS)) addRow(...comparisonRow(label, sides.map(select)));
   },
 };

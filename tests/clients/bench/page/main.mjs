@@ -14,20 +14,26 @@ const { SECTIONS } = await import("./sections.mjs");
 const DEBIAN_PACKAGES = { cc: "gcc" };
 const USAGE = `scripts/bench.sh [OPTIONS] [SECTION…]     all sections unless some are named
 
-Measures the tables of src/docs/reference/benchmarks.md. All sections take about 20 minutes on two cores, which must be otherwise idle.
+Measures the tables of src/docs/reference/benchmarks.md. All sections take about 35 minutes on two cores, which must be otherwise idle.
 
-  --quick      use small sizes, to try the script; the figures then mean little
-  MOIM_BIN     a built moim; without it, a release is built
+  --quick            use small sizes, to try the script; the figures then mean little
+  --runs N           runs of the deploy section (default 5)
+  --drain-window MS  time over which a server of the deploy section closes its clients (default 3000)
+  MOIM_BIN           a built moim; without it, a release is built
 
 ${Object.entries(SECTIONS)
-  .map(([name, { summary }]) => `  ${name.padEnd(13)}${summary}`)
+  .map(([name, { summary }]) => `  ${name.padEnd(19)}${summary}`)
   .join("\n")}
 
 The Markdown goes to stdout, and progress to stderr. If a section fails, the others still run, and the exit code is 1.`;
 
-const commandLine = new CommandLine({ quick: false }, { program: "bench.sh", usage: USAGE });
+const OPTIONS = { quick: false, runs: undefined, "drain-window": undefined };
+const commandLine = new CommandLine(OPTIONS, { program: "bench.sh", usage: USAGE });
 const names = commandLine.choose("section", SECTIONS);
 const scale = commandLine.values.quick ? "quick" : "full";
+const { deploy } = SECTIONS;
+deploy[scale].runs = commandLine.wholeNumber("runs") ?? deploy[scale].runs;
+deploy[scale].drainWindowMs = commandLine.wholeNumber("drain-window") ?? deploy[scale].drainWindowMs;
 
 function checkMachine() {
   const programs = new Set(names.flatMap((name) => SECTIONS[name].programs));

@@ -10,7 +10,8 @@ import { comparison } from "./comparison.mjs";
 import { deploy } from "./deploy.mjs";
 import { distant } from "./distant.mjs";
 import { faults } from "./faults.mjs";
+import { memory } from "./memory.mjs";
 import { sizing } from "./sizing.mjs";
 import { workers } from "./workers.mjs";
 
-export const SECTIONS = { deploy, comparison, sizing, company, distant, workers, faults };
+export const SECTIONS = { deploy, comparison, memory, sizing, company, distant, workers, faults };

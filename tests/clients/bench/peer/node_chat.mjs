@@ -1,7 +1,7 @@
-// A chat on Node.js, socket.io and the Redis Streams adapter, which speaks the events of `moim bench`. It has no history, presence or
-// join notices.
+// A chat on Node.js, socket.io and the Redis Streams adapter, which speaks the events of `moim bench`. It has no presence. With `--full`,
+// it also keeps each room's history and members in Redis, and sends join notices, with payloads of the same size as moim's.
 //
-//     node node_chat.mjs [--drain-window MS] PORT REDIS_URL
+//     node node_chat.mjs [--full] [--drain-window MS] PORT REDIS_URL
 //
 // It is set up to lose as little as possible in a deploy:
 //
@@ -16,6 +16,7 @@
 // what was sent while they were away. An application can fetch that from a database of its own; this one does not.
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { Session } from "node:inspector/promises";
 import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { createAdapter } from "@socket.io/redis-streams-adapter";
@@ -28,13 +29,19 @@ const EVENT_PACKET = 2;
 const DRAIN_DELAY_MS = 3000;
 /** Longer than a client retries a message. */
 const MID_TTL_SECONDS = 120;
+/** moim's default `history.size`. */
+const HISTORY_SIZE = 1000;
+const ID_LENGTH = 11;
 
-const options = { "drain-window": { type: "string", default: String(DRAIN_WINDOW_MS) } };
+const options = { full: { type: "boolean" }, "drain-window": { type: "string", default: String(DRAIN_WINDOW_MS) } };
 const { values, positionals } = parseArgs({ options, allowPositionals: true });
 const [port, url] = positionals;
 const redis = await createClient({ url }).connect();
 let isDraining = false;
-const server = createServer((_, response) => response.writeHead(isDraining ? 503 : 200).end());
+const server = createServer(async (request, response) => {
+  if (request.url === "/collect-garbage") await collectGarbage();
+  response.writeHead(isDraining ? 503 : 200).end();
+});
 const io = new Server(server, { adapter: createAdapter(redis, { onlyPlaintext: true }), connectionStateRecovery: {} });
 
 const membershipsKey = (socket) => `rooms:${socket.handshake.auth.user}`;
@@ -47,6 +54,32 @@ const broadcast = (room, ...data) =>
 async function broadcastOnce(key, message) {
   if (await redis.exists(key)) return;
   await Promise.all([broadcast(message.room, "message", message), redis.set(key, "", { EX: MID_TTL_SECONDS })]);
+}
+
+const nextId = async () => (await redis.incr("id")).toString(36).padStart(ID_LENGTH, "0");
+
+/** Stores a message, and returns it with its id. */
+async function addToHistory(message) {
+  const stored = { ...message, id: await nextId() };
+  const key = `history:${message.room}`;
+  await Promise.all([redis.rPush(key, JSON.stringify(stored)), redis.lTrim(key, -HISTORY_SIZE, -1)]);
+  return stored;
+}
+
+/** Stores and announces a room's new member, and returns the fields for its ack. */
+async function addMember(room, user) {
+  const key = `members:${room}`;
+  const [id, , users] = await Promise.all([nextId(), redis.sAdd(key, user), redis.sMembers(key)]);
+  await broadcast(room, "joined", { room, user, id });
+  return { count: users.length, users };
+}
+
+/** Unlike `gc()`, this also shrinks the heap. V8 does that at unpredictable times, which would change the process's size by a third. */
+async function collectGarbage() {
+  const session = new Session();
+  session.connect();
+  await session.post("HeapProfiler.collectGarbage");
+  session.disconnect();
 }
 
 async function drain() {
@@ -69,19 +102,28 @@ io.on("connection", (socket) => {
   socket.on("join", async (room, ack) => {
     await redis.sAdd(membershipsKey(socket), room);
     socket.join(room);
-    ack({ ok: true, room });
+    ack(values.full ? { ok: true, room, ...(await addMember(room, user)) } : { ok: true, room });
   });
   socket.on("leave", async (room, ack) => {
     await redis.sRem(membershipsKey(socket), room);
+    if (values.full) await redis.sRem(`members:${room}`, user);
     socket.leave(room);
     ack({ ok: true, room });
   });
   socket.on("message", async ({ room, text, mid }, ack) => {
     if (!socket.rooms.has(room)) return ack({ ok: false });
-    const message = { room, user, text, at: Date.now() };
+    let message = { room, user, text, at: Date.now() };
+    if (values.full) message = await addToHistory(message);
     await (mid ? broadcastOnce(`mid:${user}:${mid}`, message) : broadcast(room, "message", message));
     ack({ ok: true, at: message.at });
   });
+  if (values.full) {
+    socket.on("history", async ({ room, limit }, ack) => {
+      if (!socket.rooms.has(room)) return ack({ ok: false });
+      const latest = await redis.lRange(`history:${room}`, -limit - 1, -1);
+      ack({ ok: true, messages: latest.slice(-limit).map((json) => JSON.parse(json)), more: latest.length > limit });
+    });
+  }
   const rooms = [...socket.rooms].filter((room) => room !== socket.id);
   socket.emit("ready", { user, sid: socket.id, rooms, recovered: socket.recovered });
 });

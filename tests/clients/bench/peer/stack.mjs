@@ -42,6 +42,11 @@ class Stack {
     Object.assign(this, { name, generator, roundTrip });
   }
 
+  /// moim's nodes, or the peer's servers with Redis and any delay proxies.
+  get processes() {
+    return this.cluster?.nodes ?? this.children;
+  }
+
   async startMoim(options, history) {
     const cluster = (this.cluster = await Cluster.start({ ...options, start: false }));
     for (const node of cluster.nodes) node.advertised = await this.delayed(node.peer);
@@ -101,7 +106,7 @@ class Stack {
       this.urls.join(),
       ...(this.redis ? ["--pid", this.redis.pid] : []),
     ];
-    const processes = this.cluster?.nodes ?? this.children;
+    const { processes } = this;
     const before = processes.map(processorTime);
     const { bench, ...figures } = JSON.parse((await promisify(execFile)(this.generator, args)).stdout);
     const used = processes.map((each, nth) => processorTime(each) - before[nth]);

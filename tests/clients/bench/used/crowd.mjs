@@ -13,7 +13,7 @@ const CONCURRENT_ROOMS = 4;
 const SETTLE_MS = 2000;
 const DELIVERY_WAIT = { every: 2 };
 
-class Client {
+export class Client {
   /** The number of `message` events so far. */
   received = 0;
 
@@ -58,11 +58,11 @@ class Room {
     for (const member of this.members) await member.request(event, payload);
   }
 
-  /** Runs `action`, and waits until every member has received exactly `count` more messages. */
+  /** Runs `action`, and waits until every member has received `count` more messages. */
   async receive(count, action) {
     for (const member of this.members) member.received = 0;
     await action();
-    const isComplete = () => this.members.every(({ received }) => received === count);
+    const isComplete = () => this.members.every(({ received }) => received >= count);
     await eventually(`each member of ${this.name} receives ${count} messages`, isComplete, DELIVERY_WAIT);
   }
 
@@ -87,11 +87,13 @@ class Room {
 /**
  * Connects `clients` to `ports`, and takes every room through each of `steps`, an object of functions of a `Room`. Returns a row for
  * the connects and one for each step, with the resident memory of `processes`: `totalMib`, and its growth `kibPerClient`.
+ * `beforeReading` runs before each reading of the memory.
  */
-export async function measureUse({ ports, processes, clients, steps }) {
+export async function measureUse({ ports, processes, clients, steps, beforeReading }) {
   const routing = new Routing(ports);
   const rooms = Array.from({ length: clients / ROOM_MEMBERS }, (_, nth) => new Room(`room-${nth}`, routing));
   const settledKib = async () => {
+    await beforeReading?.();
     await sleep(SETTLE_MS);
     return sum(processes.map((each) => procField(each, "status", "VmRSS")));
   };
@@ -105,6 +107,7 @@ export async function measureUse({ ports, processes, clients, steps }) {
       };
       await Promise.all(Array.from({ length: CONCURRENT_ROOMS }, useEach));
       const kib = await settledKib();
+      console.error(`${step}: ${Math.round(kib / 1024)} MiB`);
       rows.push({ step, totalMib: kib / 1024, kibPerClient: (kib - emptyKib) / clients });
     }
     return rows;
