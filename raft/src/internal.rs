@@ -28,6 +28,7 @@ pub use crate::{
     shell::shell_quote,
     state::room::hidden_history::WHOLE_HISTORY,
     store::open::StoreOptions,
+    store_thread::build_store_runtime,
 };
 
 pub fn open_with_options(

@@ -39,6 +39,7 @@ pub mod design {}
 // The modules, from the lowest layer up.
 mod shell;
 pub mod tick;
+mod store_thread;
 #[doc(hidden)]
 pub mod resolver;
 pub mod user_file;

@@ -39,6 +39,7 @@ use crate::{
     propose::{Proposals, Ticket},
     raft::{EmptyApplyResponse, LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
     state::AppliedCommand,
+    store_thread::block_in_place,
     wire::WireSnapshotMeta,
 };
 
@@ -267,7 +268,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
+        let mut is_first = true;
         while let Some((mut entry, responder)) = entries.try_next().await? {
+            // Heartbeats share this thread, and a node that is catching up may have thousands of entries.
+            if !std::mem::take(&mut is_first) {
+                tokio::task::yield_now().await;
+            }
             if let Some(payloads) = &mut self.payloads {
                 entry = payloads.load(entry).await?;
             }
@@ -318,7 +324,7 @@ impl Drop for StateMachine {
         if !std::thread::panicking() {
             self.ensure_checkpoint();
         }
-        self.checkpoints.close();
+        block_in_place(|| self.checkpoints.close());
     }
 }
 
@@ -355,7 +361,7 @@ async fn receive_checkpoint_result<T>(requested: ResultReceiver<T>) -> Result<T>
 }
 
 fn newest_snapshot(snapshots: &Snapshots) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>> {
-    snapshots.newest_header().map(|(path, point)| to_raft_snapshot(path, point)).transpose()
+    block_in_place(|| snapshots.newest_header()).map(|(path, point)| to_raft_snapshot(path, point)).transpose()
 }
 
 fn to_raft_snapshot(path: PathBuf, point: AppliedPoint) -> Result<SnapshotOf<TypeConfig, SnapshotFile>> {

@@ -71,6 +71,7 @@ pub use cluster::{
 };
 use cluster::{node_index::NodeIndex, totals};
 pub use command_cost::Growth;
+pub(crate) use command_cost::is_quick_to_apply;
 use command_events::EventFacts;
 pub use message::{
     deduplication::{MidRecord, MidSummary},

@@ -10,13 +10,10 @@ use moim_raft::{
     Error, Feeds, Result, Store, StoreConfig,
     internal::{self, StoreOptions},
 };
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::ports;
-
-/// One thread keeps the heartbeats going while the other applies a large batch or waits for a reader of the state.
-const STORE_WORKER_THREADS: usize = 2;
 
 /// The store's runtime. Keep it until the store is closed, because dropping it cancels the store's tasks.
 pub(super) struct StoreRuntime {
@@ -26,19 +23,17 @@ pub(super) struct StoreRuntime {
 }
 
 impl StoreRuntime {
-    /// Opens a store on its own threads. The store serves its peers on `listener`.
+    /// Opens a store on its own thread. The store serves its peers on `listener`.
     ///
     /// # Errors
-    /// The errors of [`Store::open`], or `Unavailable` if the threads cannot be spawned.
+    /// The errors of [`Store::open`], or `Unavailable` if the thread cannot be spawned.
     pub async fn open_store(
         config: StoreConfig,
         options: StoreOptions,
         listener: TcpListener,
     ) -> Result<(Self, Store, Feeds)> {
-        let built =
-            Builder::new_multi_thread().worker_threads(STORE_WORKER_THREADS).thread_name("store").enable_all().build();
-        let runtime =
-            built.map_err(|error| Error::unavailable(format!("cannot start the store's threads: {error}")))?;
+        let runtime = internal::build_store_runtime()
+            .map_err(|error| Error::unavailable(format!("cannot start the store's thread: {error}")))?;
         let runtime = Self { handle: runtime.handle().clone(), runtime: Some(runtime) };
         let handle = &runtime.handle;
         let listener = {

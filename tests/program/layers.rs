@@ -41,8 +41,8 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ),
     (
         "raft/src",
-        "shell tick resolver user_file error codec level raft command access fail wire observe disk keys net state events propose machine cluster \
-         store backup internal golden aliases",
+        "shell tick store_thread resolver user_file error codec level raft command access fail wire observe disk keys net state events propose \
+         machine cluster store backup internal golden aliases",
     ),
     ("raft/src/net", "transport protocol local connect rpc replication listener"),
     (

@@ -37,6 +37,7 @@ use crate::{
     },
     error::{Error, Result},
     net::OutgoingSnapshots,
+    store_thread::{block_in_place, poll_blocking},
     tick::next_tick,
 };
 
@@ -91,11 +92,11 @@ impl LogRetention {
         loop {
             next_tick(RETENTION_CHECK_INTERVAL).await;
             if let Some(index) = self.transfers.take_rejected_index() {
-                self.repair_rejected_snapshot(index, &mut history).await;
+                poll_blocking(self.repair_rejected_snapshot(index, &mut history)).await;
             }
             let stats = self.refresh_log_stats(&mut history.files);
             if policy.is_snapshot_due(&stats) {
-                self.request_snapshot(&stats, &mut history).await;
+                poll_blocking(self.request_snapshot(&stats, &mut history)).await;
             }
             if let Some(upto) = policy.last_index_to_purge(&stats) {
                 tracing::debug!(upto, look = ?stats, "the log was purged");
@@ -163,7 +164,7 @@ impl LogRetention {
         if files.is_some_and(|files| files.newest == newest) {
             return;
         }
-        *files = match self.read_snapshot_files() {
+        *files = match block_in_place(|| self.read_snapshot_files()) {
             Some(on_disk) if on_disk.newest >= newest => Some(SnapshotFilesSummary { newest, older: on_disk.older }),
             _ => None,
         };

@@ -66,7 +66,7 @@ impl PeerCallHandler {
                 })
             }
             CallRequest::Ask(payload) => match self.request_handler.get() {
-                Some(handler) => CallResponse::Ask(handler(payload).await),
+                Some(handler) => CallResponse::Ask(self.local.runtimes.run_app_handler(handler(payload)).await),
                 None => return Err(Error::unavailable("this node is still starting")),
             },
             // A test of whether large packets get through.

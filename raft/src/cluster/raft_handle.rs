@@ -187,8 +187,8 @@ impl RaftHandle {
     /// True if `id` is not in the *committed* configuration. The newest one does not count: committing it may still
     /// need the vote of `id`.
     pub fn is_outside_committed_config(&self, id: NodeId) -> bool {
-        let metrics = self.metrics();
-        let mut members = metrics.committed_membership_config.membership().nodes().peekable();
+        let committed = self.raft.metrics().borrow_watched().committed_membership_config.clone();
+        let mut members = committed.membership().nodes().peekable();
         let is_config_known = members.peek().is_some();
         is_config_known && members.all(|(member, _)| *member != id)
     }

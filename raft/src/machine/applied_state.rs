@@ -32,11 +32,14 @@ use crate::{
     level::{Level, Levels},
     propose::{Proposals, Ticket},
     raft::{EncodedBatch, LogEntry, LogId, StoredMembership},
-    state::{AppliedCommand, BatchOutcome, Cost, State},
+    state::{AppliedCommand, BatchOutcome, Cost, State, is_quick_to_apply},
+    store_thread::block_in_place,
     wire::{WireLogId, WireStoredMembership},
 };
 
 const STATE_HASHES_KEPT: usize = 1024;
+/// How long a wait for the state may hold up the store's other tasks.
+const LOCK_WAIT_ON_THREAD_MAX: Duration = Duration::from_millis(2);
 
 type CostObserver = Box<dyn Fn(&User, Cost) + Send + Sync>;
 /// Returns a term's leader and the time of day, if the term is the current one. The log contains neither.
@@ -177,7 +180,7 @@ impl Replica {
 
     /// Usable even after a panic: a panic inside apply stops the node, and readers change nothing.
     pub(super) fn lock(&self) -> MutexGuard<'_, ReplicaInner> {
-        self.inner.lock()
+        self.inner.try_lock_for(LOCK_WAIT_ON_THREAD_MAX).unwrap_or_else(|| block_in_place(|| self.inner.lock()))
     }
 }
 
@@ -203,7 +206,8 @@ impl Replica {
         match entry.payload {
             EntryPayload::Normal(encoded) => {
                 let batch = self.decode_batch(id.index, encoded)?;
-                self.apply_batch(id, &batch)
+                let apply = || self.apply_batch(id, &batch);
+                if is_quick_to_apply(&batch.commands) { apply() } else { block_in_place(apply) }
             }
             EntryPayload::Membership(membership) => {
                 self.lock().membership = StoredMembership::new(Some(id), membership);

@@ -42,6 +42,7 @@ use crate::{
     codec,
     error::{Error, Result},
     raft::NodeId,
+    store_thread::poll_blocking,
 };
 
 /// Further connections wait to be accepted.
@@ -140,7 +141,9 @@ impl PeerServer {
     async fn dispatch_by_lane(self, mut stream: PeerStream, remote: RemoteNode) -> Result<()> {
         match remote.lane {
             Lane::Raft | Lane::Beat | Lane::Call => Box::pin(self.serve_requests(stream, remote)).await,
-            Lane::Bulk => Box::pin(self.snapshots.receive(&mut stream, self.local.dir(), &*self.consensus)).await,
+            Lane::Bulk => {
+                poll_blocking(Box::pin(self.snapshots.receive(&mut stream, self.local.dir(), &*self.consensus))).await
+            }
             Lane::Bus => self.serve_bus(stream, remote.node).await,
             Lane::Tunnel => self.serve_tunnel(stream, remote.node).await,
             Lane::Resume => self.serve_resume(stream, remote.node).await,

@@ -1,4 +1,4 @@
-//! The cost of a command: which users are charged for it, and whether it can make the state grow.
+//! The cost of a command: which users are charged for it, whether it can make the state grow, and whether it is quick.
 
 use smallvec::{SmallVec, smallvec};
 
@@ -7,6 +7,9 @@ use crate::{
     command::{Command, Room, SessionEpoch, User},
     disk::kv::Cost,
 };
+
+/// About 80 joins, or 40 short messages.
+const QUICK_BATCH_BYTES_MAX: usize = 8 << 10;
 
 /// Expected effect of a command on the size of the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +85,16 @@ impl State {
         let session = requesting_session(command).and_then(|by| self.session(&by.sid));
         Payers(session.map_or_else(SmallVec::new, |session| smallvec![session.user]))
     }
+}
+
+/// True for a few commands that each concern one client. Others may visit every session, or every message of a room.
+pub(crate) fn is_quick_to_apply(commands: &[Command]) -> bool {
+    use Command::*;
+    let is_quick = |command: &Command| {
+        requesting_session(command).is_some()
+            || matches!(command, Open { .. } | Resume { .. } | Returned { .. } | Lost(_) | Close(_) | Read(_))
+    };
+    commands.iter().all(is_quick) && commands.iter().map(Command::size).sum::<usize>() <= QUICK_BATCH_BYTES_MAX
 }
 
 /// The session whose client requested a command. Commands of the cluster, operators and the application have none.

@@ -248,9 +248,10 @@ impl ClusterView for PeerClusterView {
         self.replica.read(|state| state.node(node)).map(|node| node.info.levels)
     }
 
-    /// A removed voter is still needed until a configuration without it is committed.
+    /// A removed voter is still needed until a configuration without it is committed. The configuration is checked
+    /// first, so that a member's heartbeat does not wait for the state.
     fn is_removed(&self, node: NodeId) -> bool {
-        self.replica.read(|state| state.is_removed(node)) && self.consensus.is_outside_committed_config(node)
+        self.consensus.is_outside_committed_config(node) && self.replica.read(|state| state.is_removed(node))
     }
 
     fn succeeds(&self, cluster: &str) -> Option<bool> {

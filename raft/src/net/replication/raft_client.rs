@@ -47,6 +47,7 @@ use crate::{
         rpc::on_demand_link::OnDemandLink,
     },
     raft::{EncodedBatch, LogEntry, LogId, NodeId, Peer, TypeConfig, Vote},
+    store_thread::poll_blocking,
 };
 
 /// How often a client may log that the wrong node responds, or that its peer has lost entries.
@@ -340,14 +341,14 @@ impl PeerClient {
         let running = self.transfers.begin(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         let dialed = dial(&self.local, &self.addr, Lane::Bulk, Some(self.target)).await;
         let (mut stream, _) = dialed.inspect_err(|e| self.log_wrong_peer(e)).map_err(|e| peer_unreachable_error(&e))?;
-        let sent = snapshot_transfer::send_snapshot_file(
+        let sent = poll_blocking(snapshot_transfer::send_snapshot_file(
             &mut stream,
             vote,
             &snapshot.meta,
             &snapshot.snapshot,
             &self.transfers,
             step_timeout,
-        )
+        ))
         .await;
         match &sent {
             Ok(_) => running.mark_arrived(),
