@@ -83,7 +83,8 @@ pub type SyncFn = Arc<dyn Fn(&File) -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone)]
 pub struct WalOptions {
-    /// A new segment begins once the current one reaches this size, which it can overshoot by one group.
+    /// A new segment begins once the current one reaches this size, which it can overshoot by one group. Only whole
+    /// segments are deleted, so the log's files may exceed its entries by this much.
     pub segment_bytes: u64,
     /// Memory for caching the newest entries in [`crate::disk::log`], including overhead.
     pub cache_bytes: usize,
@@ -98,7 +99,7 @@ pub struct WalOptions {
 impl Default for WalOptions {
     fn default() -> Self {
         Self {
-            segment_bytes: 64 << 20,
+            segment_bytes: 8 << 20,
             cache_bytes: 32 << 20,
             ahead_bytes: 1 << 20,
             mark_every: Duration::from_secs(1),
