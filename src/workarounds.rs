@@ -12,8 +12,8 @@
 //! | | *Fix:* a middleware can set the id |
 //! | `recovery_offset` | does not protect the client's offset from an event that ends in a string |
 //! | | *Fix:* connection state recovery (its issue 729) |
-//! | `preframed_events` | copies, queues and frames each packet for each socket |
-//! | | *Fix:* a socket accepts packets that are already framed |
+//! | `preframed_events` | copies, queues and frames each packet for each socket, in buffers that never shrink |
+//! | | *Fix:* a socket accepts packets that are already framed; tungstenite shrinks its write buffer |
 //! | `flush_marker` | does not report when a packet has been written |
 //! | | *Fix:* sockets have a `flush` |
 //! | `event_name_escapes` | closes the connection if an event's name contains an escape or is not a string |

@@ -47,32 +47,40 @@ pub const fn unmasked_frame_bytes(payload: usize) -> usize {
 }
 
 /// Builds the text frame for `payload`, as a server writes it.
-///
-/// # Panics
-/// If `payload` is longer than 65,535 bytes. This is meant for short packets, such as CONNECT replies.
 pub fn text_frame(payload: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(payload.len()).expect("moim's own packets are far below 64 KiB");
     let mut frame = Vec::with_capacity(unmasked_frame_bytes(payload.len()));
-    write_text_frame_header(&mut frame, length);
-    frame.extend(payload);
+    write_text_frame(&mut frame, &[payload]);
     frame
 }
 
-pub(crate) fn write_text_frame_header(frames: &mut Vec<u8>, length: u16) {
-    frames.push(TEXT_FRAME_FIRST_BYTE);
+/// Appends a text frame whose payload is the concatenation of `parts`.
+pub(crate) fn write_text_frame(frames: &mut Vec<u8>, parts: &[&[u8]]) {
+    write_frame(frames, TEXT_FRAME_FIRST_BYTE, parts);
+}
+
+pub(crate) fn write_binary_frame(frames: &mut Vec<u8>, payload: &[u8]) {
+    write_frame(frames, BINARY_FRAME_FIRST_BYTE, &[payload]);
+}
+
+fn write_frame(frames: &mut Vec<u8>, first_byte: u8, parts: &[&[u8]]) {
+    let length: usize = parts.iter().map(|part| part.len()).sum();
+    frames.reserve(unmasked_frame_bytes(length));
+    frames.push(first_byte);
     match length {
         0..126 => frames.push(length as u8),
-        _ => {
+        126..65536 => {
             frames.push(LENGTH_IN_16_BITS);
-            frames.extend(length.to_be_bytes());
+            frames.extend((length as u16).to_be_bytes());
+        }
+        _ => {
+            frames.push(LENGTH_IN_64_BITS);
+            frames.extend((length as u64).to_be_bytes());
         }
     }
+    parts.iter().for_each(|part| frames.extend_from_slice(part));
 }
 
 /// Builds the text frame for `payload`, as a client writes it. The mask is zero, so the payload is readable.
-///
-/// # Panics
-/// As for [`text_frame`].
 pub fn masked_text_frame(payload: &[u8]) -> Vec<u8> {
     let mut frame = text_frame(payload);
     let header = frame.len() - payload.len();
@@ -181,6 +189,19 @@ pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Op
     edited
 }
 
+/// The length of `written` up to and including the first text frame whose payload `is_last`, or else all of it.
+pub(crate) fn length_through_text_frame(written: &[u8], mut is_last: impl FnMut(&[u8]) -> bool) -> usize {
+    let mut start = 0;
+    while let Some((header_length, frame_length)) = header_and_frame_lengths(&written[start..]) {
+        let end = start + frame_length;
+        if written[start] == TEXT_FRAME_FIRST_BYTE && is_last(&written[start + header_length..end]) {
+            return end;
+        }
+        start = end;
+    }
+    written.len()
+}
+
 /// Returns the header length and total length of the first unmasked frame in `bytes`, or `None` if it is incomplete.
 fn header_and_frame_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     let second = *bytes.get(1)?;
@@ -246,7 +267,7 @@ mod tests {
         for (payload, header) in [(0, 2), (125, 2), (126, 4), (65535, 4), (65536, 10)] {
             assert_eq!(unmasked_frame_bytes(payload), payload + header);
         }
-        for payload in [0, 125, 126, 65535] {
+        for payload in [0, 125, 126, 65535, 65536] {
             assert_eq!(text_frame(&vec![0; payload]).len(), unmasked_frame_bytes(payload));
         }
     }

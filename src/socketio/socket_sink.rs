@@ -25,13 +25,16 @@ use crate::{
     workarounds::{
         flush_marker,
         packet_size::{predict_event_wire_size, predict_packet_wire_size},
-        preframed_events::BurstCache,
+        preframed_events::{BurstCache, BurstPacket, BurstQueue, FramedEventBurst},
         recovery_offset,
     },
 };
 
 /// The default limit on the bytes queued for one transport (`limits.queue-bytes`). Exceeding it poisons the sink.
 pub const DEFAULT_SEND_QUEUE_BYTES: usize = 1024 * 1024;
+/// Once a WebSocket's queue would exceed this, packets go out as [bursts](crate::workarounds::preframed_events). That
+/// bounds socketioxide's write buffer, which never shrinks.
+const UNFRAMED_QUEUE_BYTES_MAX: usize = 512;
 
 /// An event's text, `["name",arg,…]`, and its attachments, encoded once for all recipients. socketioxide copies it for
 /// each, after the packet's type and namespace.
@@ -110,6 +113,19 @@ impl EncodedEvent {
 
     fn is_broadcast(&self) -> bool {
         matches!(self.origin, EventOrigin::Broadcast { .. })
+    }
+
+    /// How much this event raises a queue's limit, if it takes `bytes` there.
+    fn queue_allowance(&self, bytes: usize) -> usize {
+        if self.is_broadcast() { large_broadcast_allowance(bytes) } else { 0 }
+    }
+
+    fn as_burst_packet(&self, kind: PacketType) -> BurstPacket<'_> {
+        let (is_ack, ack_id) = match kind {
+            PacketType::Event(id) => (false, id),
+            PacketType::Ack(id) => (true, Some(id)),
+        };
+        BurstPacket { is_ack, ack_id, json: &self.json, attachments: self.attachments() }
     }
 
     fn attachments(&self) -> Option<&VecDeque<Bytes>> {
@@ -211,11 +227,25 @@ impl SocketSink {
             PacketType::Event(None) => 0,
         };
         let bytes = event.wire_bytes(self.socket.ns()) + id_digits;
-        let allowance = if event.is_broadcast() { large_broadcast_allowance(bytes) } else { 0 };
-        self.enqueue(bytes, extra_capacity + allowance, || {
+        let extra_capacity = extra_capacity + event.queue_allowance(bytes);
+        if let Some(queue) = self.burst_queue_for(bytes) {
+            let burst = FramedEventBurst::for_one_client(self.socket.ns(), [event.as_burst_packet(kind)]);
+            return self.enqueue_burst(queue, &burst, extra_capacity);
+        }
+        self.enqueue(bytes, extra_capacity, || {
             let attachments = event.attachments().cloned();
             self.adapter.send_packet_to_local_socket(&self.socket, kind, Value::Str(event.json.clone(), attachments))
         })
+    }
+
+    /// Queues events that no other socket gets, such as a replay. A WebSocket gets them as one burst.
+    pub(crate) fn send_together(&self, events: &[&EncodedEvent], extra_capacity: usize) -> Result<(), SocketSinkError> {
+        let kind = PacketType::Event(None);
+        let Some(queue) = self.transport.burst_queue().filter(|_| events.len() > 1) else {
+            return events.iter().try_for_each(|event| self.send_packet(event, kind, extra_capacity));
+        };
+        let packets = events.iter().map(|event| event.as_burst_packet(kind));
+        self.enqueue_burst(queue, &FramedEventBurst::for_one_client(self.socket.ns(), packets), extra_capacity)
     }
 
     /// Queues events in order, as one [burst](crate::workarounds::preframed_events) if possible.
@@ -229,10 +259,7 @@ impl SocketSink {
             && let Some(burst) = cache.get_or_frame(self.socket.ns(), events.iter().map(|event| &event.json))
             && burst.frames.len() <= self.limit
         {
-            let send_placeholder = |placeholder: String| {
-                self.adapter.send_to_local_socket(&self.socket, Value::Str(placeholder.into(), None))
-            };
-            return self.enqueue(burst.frames.len(), 0, || burst_queue.enqueue(burst, send_placeholder));
+            return self.enqueue_burst(burst_queue, burst, 0);
         }
         events.iter().try_for_each(|event| self.send_event(event))
     }
@@ -242,8 +269,7 @@ impl SocketSink {
     /// # Errors
     /// The same as for [`SocketSink::send_event`].
     pub fn send_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), SocketSinkError> {
-        let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
-        self.enqueue(bytes, 0, || write_ack(ack, data))
+        self.enqueue_ack(ack, data, |_bytes| 0)
     }
 
     /// Like [`SocketSink::send_ack`], for an ack of any size. The queue gains extra capacity until it is empty, so that
@@ -259,14 +285,41 @@ impl SocketSink {
         ack: AckHandle,
         data: &RawValue,
     ) -> Result<(), SocketSinkError> {
-        let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
-        self.enqueue(bytes, bytes + waiting_bytes, || write_ack(ack, data))
+        self.enqueue_ack(ack, data, |bytes| bytes + waiting_bytes)
     }
 
-    /// The ack's size on a WebSocket, or `None` if the client did not request one.
-    fn ack_bytes(&self, ack: &AckHandle, data: &RawValue) -> Option<usize> {
-        let id = ack.id?.to_string();
-        Some(predict_packet_wire_size(self.socket.ns(), id.len(), "[]".len() + data.get().len()))
+    /// `extra_capacity` is given the ack's size on a WebSocket.
+    fn enqueue_ack(
+        &self,
+        ack: AckHandle,
+        data: &RawValue,
+        extra_capacity: impl FnOnce(usize) -> usize,
+    ) -> Result<(), SocketSinkError> {
+        let Some(id) = ack.id else { return Ok(()) };
+        let ns = self.socket.ns();
+        let bytes = predict_packet_wire_size(ns, id.to_string().len(), "[]".len() + data.get().len());
+        let Some(queue) = self.burst_queue_for(bytes) else {
+            return self.enqueue(bytes, extra_capacity(bytes), || write_ack(ack, data));
+        };
+        let packet = BurstPacket { is_ack: true, ack_id: Some(id), json: &format!("[{data}]"), attachments: None };
+        self.enqueue_burst(queue, &FramedEventBurst::for_one_client(ns, [packet]), extra_capacity(bytes))
+    }
+
+    /// The queue of bursts, if a packet of this size should be one.
+    fn burst_queue_for(&self, bytes: usize) -> Option<&BurstQueue> {
+        let is_large = self.transport.queued_bytes() + bytes > UNFRAMED_QUEUE_BYTES_MAX;
+        if is_large { self.transport.burst_queue() } else { None }
+    }
+
+    fn enqueue_burst(
+        &self,
+        queue: &BurstQueue,
+        burst: &FramedEventBurst,
+        extra_capacity: usize,
+    ) -> Result<(), SocketSinkError> {
+        let send_placeholder =
+            |placeholder: String| self.adapter.send_to_local_socket(&self.socket, Value::Str(placeholder.into(), None));
+        self.enqueue(burst.frames.len(), extra_capacity, || queue.enqueue(burst, send_placeholder))
     }
 
     /// Sends an event that may be lost and may overtake others. It occupies a single slot outside the queue, where the

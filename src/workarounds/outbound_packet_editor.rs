@@ -130,7 +130,13 @@ impl OutboundEditor {
 
     fn expand_burst(&self, number: u64) -> PacketEdit {
         let Some(burst) = self.bursts.remove(number) else { return remove_packet() };
-        // The offset tracker does not see the burst's packets, so give it the last one that carries an offset.
+        if !burst.is_shared {
+            let has_pending_edits = false; // They concern only the packets that socketioxide builds.
+            let edited =
+                frame::edit_framed_packets(&burst.frames, |packet| self.edit_packet(packet, has_pending_edits, || {}));
+            return PacketEdit::ReplaceWithFrames(edited.map_or(burst.frames, Bytes::from));
+        }
+        // The offset tracker does not see a shared burst's packets, so give it the last one that carries an offset.
         if let Some(packet) = burst.last_offset_packet() {
             self.offsets.record_packet(packet);
         }

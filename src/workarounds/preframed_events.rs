@@ -1,8 +1,11 @@
-//! Frames a batch of events, called a *burst*, once, and writes it unchanged to many WebSockets.
+//! Frames one or more packets, called a *burst*, and writes them to a WebSocket past socketioxide's buffers.
 //!
-//! socketioxide copies, queues and frames each packet for each socket, which is most of the cost of a busy room. A
-//! burst passes through socketioxide's queue as one short placeholder, so it keeps its position among all other
-//! packets. The placeholder is replaced by the burst's frames when it is written.
+//! A burst passes through socketioxide's queue as one short placeholder, so it keeps its position among all other
+//! packets. The placeholder is replaced by the burst's frames when it is written. That saves two things:
+//!
+//! - Time. socketioxide copies, queues and frames each packet for each socket, which is most of the cost of a busy
+//!   room. The room's sockets can share a burst instead.
+//! - Memory. A connection's write buffer and packet queue keep their largest size for as long as it lives.
 //!
 //! Invariants:
 //! - A placeholder never reaches a client.
@@ -22,34 +25,69 @@ use crate::packet::{
 
 const BURST_PLACEHOLDER_SUFFIX: &str = " ]";
 
-/// The frames of several events. Cheap to clone.
+/// The frames of one or more packets. Cheap to clone.
 #[derive(Clone)]
 pub struct FramedEventBurst {
     pub frames: Bytes,
-    /// Byte range of the last packet that gives its client a new offset.
+    /// Byte range of the last packet that gives its client a new offset. Only known for a shared burst.
     last_offset: Option<Range<usize>>,
+    /// True if the frames are the same for every client. Otherwise they are edited like any others.
+    pub(super) is_shared: bool,
+}
+
+/// An event or ack, in the parts that [`FramedEventBurst::for_one_client`] puts together.
+pub(crate) struct BurstPacket<'a> {
+    pub is_ack: bool,
+    pub ack_id: Option<i64>,
+    /// The array of the event's name and arguments, or of the ack's arguments.
+    pub json: &'a str,
+    pub attachments: Option<&'a VecDeque<Bytes>>,
+}
+
+impl BurstPacket<'_> {
+    fn head(&self, ns: &str) -> String {
+        let kind = match (self.attachments, self.is_ack) {
+            (None, false) => "2".to_owned(),
+            (None, true) => "3".to_owned(),
+            (Some(attachments), false) => format!("5{}-", attachments.len()),
+            (Some(attachments), true) => format!("6{}-", attachments.len()),
+        };
+        let ack_id = self.ack_id.map(|id| id.to_string()).unwrap_or_default();
+        format!("4{kind}{}{ack_id}", NamespacePrefix(ns))
+    }
 }
 
 impl FramedEventBurst {
-    /// Frames these events, each `["name",…]`, with the packet prefix `head`. Returns `None` if an event is 64 KiB or
-    /// more, or ends in a string and so must be followed by each client's own offset (see `recovery_offset`).
+    /// Frames these events, each `["name",…]`, with the packet prefix `head`, for any number of clients. Returns `None`
+    /// if an event is 64 KiB or more, or ends in a string and so must be followed by each client's own offset (see
+    /// `recovery_offset`).
     pub fn new<'a>(head: &str, events: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
         let bytes = events.clone().map(|json| frame::unmasked_frame_bytes(head.len() + json.len())).sum();
         let mut frames = Vec::with_capacity(bytes);
         let mut last_offset = None;
         for json in events {
-            if recovery_offset::ends_in_string(json.as_bytes()) {
+            let packet_bytes = head.len() + json.len();
+            if packet_bytes > u16::MAX.into() || recovery_offset::ends_in_string(json.as_bytes()) {
                 return None;
             }
-            frame::write_text_frame_header(&mut frames, u16::try_from(head.len() + json.len()).ok()?);
-            let start = frames.len();
-            frames.extend_from_slice(head.as_bytes());
-            frames.extend_from_slice(json.as_bytes());
+            frame::write_text_frame(&mut frames, &[head.as_bytes(), json.as_bytes()]);
             if recovery_offset::ends_in_offset(json.as_bytes()) {
-                last_offset = Some(start..frames.len());
+                last_offset = Some(frames.len() - packet_bytes..frames.len());
             }
         }
-        Some(Self { frames: frames.into(), last_offset })
+        Some(Self { frames: frames.into(), last_offset, is_shared: true })
+    }
+
+    /// Frames any packets of the namespace `ns`, as socketioxide would.
+    pub(crate) fn for_one_client<'a>(ns: &str, packets: impl IntoIterator<Item = BurstPacket<'a>>) -> Self {
+        let mut frames = Vec::new();
+        for packet in packets {
+            frame::write_text_frame(&mut frames, &[packet.head(ns).as_bytes(), packet.json.as_bytes()]);
+            for attachment in packet.attachments.into_iter().flatten() {
+                frame::write_binary_frame(&mut frames, attachment);
+            }
+        }
+        Self { frames: frames.into(), last_offset: None, is_shared: false }
     }
 
     pub fn last_offset_packet(&self) -> Option<&[u8]> {
@@ -112,11 +150,28 @@ impl BurstQueue {
         send(format!("[{number}{BURST_PLACEHOLDER_SUFFIX}")).inspect_err(|_| drop(self.remove(number)))
     }
 
+    /// The length of `frames` up to and including the placeholder with which their bursts reach `bytes`.
+    pub(crate) fn length_with_bursts_of(&self, frames: &[u8], bytes: usize) -> usize {
+        let waiting = &self.0.lock().waiting;
+        let mut burst_bytes = 0;
+        frame::length_through_text_frame(frames, |packet| {
+            let index = parse_burst_placeholder(packet)
+                .and_then(|number| waiting.binary_search_by_key(&number, |(queued, _)| *queued).ok());
+            burst_bytes += index.map_or(0, |index| waiting[index].1.frames.len());
+            burst_bytes >= bytes
+        })
+    }
+
     /// Removes and returns the burst with this number, or `None` if it was discarded.
     pub fn remove(&self, number: u64) -> Option<FramedEventBurst> {
         let waiting = &mut self.0.lock().waiting;
         let index = waiting.iter().position(|(queued, _)| *queued == number)?;
-        waiting.remove(index).map(|(_, burst)| burst)
+        let (_, burst) = waiting.remove(index)?;
+        if waiting.is_empty() {
+            // The buffer is freed, because most connections are idle most of the time.
+            waiting.shrink_to_fit();
+        }
+        Some(burst)
     }
 }
 
@@ -139,15 +194,18 @@ mod tests {
         packets.iter().flat_map(|packet| frame::text_frame(packet.as_bytes())).collect()
     }
 
-    /// Queues a burst in the namespace `/g`, and returns the packet of its placeholder.
     fn queue_burst(editor: &OutboundEditor, events: &[&str]) -> String {
-        let burst = FramedEventBurst::new("42/g,", events.iter().copied()).expect("these fit");
+        enqueue(editor, &FramedEventBurst::new("42/g,", events.iter().copied()).expect("these fit"))
+    }
+
+    /// Queues a burst in the namespace `/g`, and returns the packet of its placeholder.
+    fn enqueue(editor: &OutboundEditor, burst: &FramedEventBurst) -> String {
         let mut packet = "42/g,".to_owned();
         let send = |json: String| {
             packet.push_str(&json);
             Ok::<_, ()>(())
         };
-        editor.bursts.enqueue(&burst, send).expect("queued");
+        editor.bursts.enqueue(burst, send).expect("queued");
         packet
     }
 
@@ -177,6 +235,35 @@ mod tests {
     }
 
     #[test]
+    fn one_clients_burst_is_edited_like_its_other_packets() {
+        let editor = OutboundEditor::default();
+        editor.offsets.set_initial("/g", "m0");
+        let long = format!(r#"["page","{}"]"#, "x".repeat(1 << 16));
+        let attachments = VecDeque::from([Bytes::from_static(b"one"), Bytes::from_static(b"two")]);
+        let event = |json| BurstPacket { is_ack: false, ack_id: None, json, attachments: None };
+        let packets = [
+            event(r#"["message",{},"m1" ]"#),
+            event(&long),
+            BurstPacket { ack_id: Some(7), ..event(r#"["ask","you"]"#) },
+            BurstPacket { is_ack: true, ack_id: Some(8), ..event("[17 ]") },
+            BurstPacket { attachments: Some(&attachments), ..event(r#"["files",{},{},"me"]"#) },
+            BurstPacket { is_ack: true, ack_id: Some(9), attachments: Some(&attachments), json: "[{},{}]" },
+        ];
+        let placeholder = enqueue(&editor, &FramedEventBurst::for_one_client("/g", packets));
+
+        let offset = r#"42/g,["moim:offset","m1" ]"#;
+        let binary_frames = b"\x82\x03one\x82\x03two".to_vec();
+        let wanted = [
+            text_frames(&[r#"42/g,["message",{},"m1" ]"#, &format!("42/g,{long}"), offset]),
+            text_frames(&[r#"42/g,7["ask","you"]"#, "43/g,8[17 ]", r#"452-/g,["files",{},{},"me"]"#]),
+            binary_frames.clone(),
+            text_frames(&[offset, "462-/g,9[{},{}]"]),
+            binary_frames,
+        ];
+        assert!(editor.edit_frames(&text_frames(&[&placeholder]), || {}) == Some(wanted.concat()));
+    }
+
+    #[test]
     fn a_burst_that_could_not_be_queued_is_not_kept() {
         let bursts = BurstQueue::default();
         let burst = FramedEventBurst::new("42", [r#"["a",1]"#].into_iter()).expect("it fits");
@@ -185,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn long_event_or_trailing_string_prevents_a_burst() {
+    fn long_event_or_trailing_string_prevents_a_shared_burst() {
         let long = format!(r#"["a","{}",1]"#, "x".repeat(1 << 16));
         for event in [&long, r#"["ends in","a string"]"#] {
             assert!(FramedEventBurst::new("42", [r#"["a",1]"#, event].into_iter()).is_none());

@@ -17,6 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::{Buf, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -60,7 +61,7 @@ pub(super) struct ConnectionState {
 pub(super) struct ConnectionWriteState {
     pub(super) phase: ConnectionPhase,
     /// Bytes accepted from the writer that the kernel has not taken yet. They always end on a frame boundary.
-    pub(super) unsent: Vec<u8>,
+    pub(super) unsent: BytesMut,
     pub(super) handshake: UpgradeResponseState,
     /// Set by the reader once it has obeyed [`ConnectionPhase::PauseRequested`].
     pub(super) paused_reader: Option<PausedReader>,
@@ -121,7 +122,7 @@ impl Connection {
     pub(super) fn new(socket: &Arc<MaybeTlsSocket>, peer: SocketAddr) -> Self {
         let state = ConnectionWriteState {
             phase: ConnectionPhase::Open,
-            unsent: Vec::new(),
+            unsent: BytesMut::new(),
             handshake: UpgradeResponseState::Done,
             paused_reader: None,
             has_ended: false,
@@ -147,7 +148,7 @@ impl Connection {
                 return;
             }
             state.phase = ConnectionPhase::Cut;
-            state.unsent = Vec::new();
+            state.unsent = BytesMut::new();
         }
         self.wake_reader();
         if let Some(socket) = self.0.socket.upgrade() {
@@ -232,7 +233,7 @@ impl Connection {
         while !state.unsent.is_empty() {
             match socket.try_write(&state.unsent) {
                 Ok(taken) => {
-                    state.unsent.drain(..taken);
+                    state.unsent.advance(taken);
                     self.record_written(taken);
                 }
                 Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => return Ok(false),

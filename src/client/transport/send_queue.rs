@@ -5,6 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use super::Transport;
 use crate::workarounds::outbound_packet_editor::{OutboundEditor, PacketSubstitution};
 
+/// Frames after this many bytes of bursts are left for the next write. Otherwise a flush marker behind a long backlog
+/// would count as written while all of that is still unsent.
+const BURST_BYTES_PER_WRITE: usize = 128 << 10;
+
 /// The size of the packets handed to socketioxide that the kernel has not taken yet.
 #[derive(Default)]
 pub(super) struct SendQueueSize {
@@ -85,6 +89,14 @@ impl Transport {
 
     pub(in crate::client) fn outbound_editor(&self) -> &OutboundEditor {
         &self.0.editor
+    }
+
+    /// The part of `frames` to accept in one write.
+    pub(super) fn frames_of_next_write<'a>(&self, frames: &'a [u8]) -> &'a [u8] {
+        if self.queued_bytes() < BURST_BYTES_PER_WRITE {
+            return frames;
+        }
+        &frames[..self.0.editor.bursts.length_with_bursts_of(frames, BURST_BYTES_PER_WRITE)]
     }
 
     /// Returns the WebSocket frames to write instead of `frames`. `None` if nothing changes.

@@ -1,7 +1,7 @@
 //! The byte stream of one client connection, as hyper and tungstenite read and write it.
 //!
 //! Invariants:
-//! * A write is accepted whole or not at all. Bytes that the kernel does not take are buffered, and further writes are
+//! * Only whole frames are accepted. Bytes that the kernel does not take are buffered, and further writes are
 //!   `Pending` until that buffer is empty (backpressure). tungstenite writes whole frames (its `write_out_buffer`
 //!   writes all that it holds), so every WebSocket write starts on a frame boundary. Replacing a frame and closing
 //!   between frames depend on that.
@@ -21,7 +21,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::{io::AsyncWrite, sync::OwnedSemaphorePermit, time::Sleep};
 
 use super::{
@@ -121,10 +121,10 @@ impl ClientStream {
         }
         while !state.unsent.is_empty() {
             let taken = ready!(self.poll_write_socket(cx, &state.unsent))?;
-            state.unsent.drain(..taken);
+            state.unsent.advance(taken);
         }
         // The buffer is freed, because most connections are idle most of the time.
-        state.unsent = Vec::new();
+        state.unsent = BytesMut::new();
         loop {
             match self.socket.try_flush() {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => ready!(self.socket.io.poll_write_ready(cx))?,
@@ -151,7 +151,7 @@ impl ClientStream {
         Poll::Ready(sendable)
     }
 
-    /// Accepts all of `bytes` once earlier writes are flushed. They are dropped if the connection is no longer open.
+    /// Accepts frames of `bytes` once earlier writes are flushed. They are dropped if the connection is no longer open.
     fn poll_write_locked(
         &self,
         cx: &mut Context<'_>,
@@ -163,7 +163,9 @@ impl ClientStream {
         }
         ready!(self.poll_flush_unsent(cx, state))?;
 
-        let edited = self.connection.transport().and_then(|transport| transport.edit_outbound_frames(bytes));
+        let transport = self.connection.transport();
+        let bytes = transport.map_or(bytes, |transport| transport.frames_of_next_write(bytes));
+        let edited = transport.and_then(|transport| transport.edit_outbound_frames(bytes));
         // The fast path: write directly, and copy only what the kernel does not take.
         if edited.is_none() && state.handshake == UpgradeResponseState::Done {
             let taken = ready!(self.poll_write_socket(cx, bytes))?;
@@ -172,7 +174,7 @@ impl ClientStream {
         }
 
         match edited {
-            Some(edited) if state.unsent.is_empty() => state.unsent = edited,
+            Some(edited) if state.unsent.is_empty() => state.unsent = Bytes::from(edited).into(),
             Some(edited) => state.unsent.extend_from_slice(&edited),
             None => state.unsent.extend_from_slice(bytes),
         }

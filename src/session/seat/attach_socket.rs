@@ -53,14 +53,15 @@ impl Seat {
     pub(crate) fn attach_socket_at_once(&self, sink: SocketSink, replay: Vec<EventEncodings>) {
         let mut stage = self.stage.lock();
         let SeatStage::Waiting { queue, .. } = &mut *stage else { return };
-        let packets: Vec<SeatPacket> = replay.into_iter().map(SeatPacket::Event).chain(queue.drain(..)).collect();
-        let extra = packets.iter().map(|packet| self.packet_bytes(packet)).sum();
-        for packet in packets {
-            if self.send_packet_with_extra_capacity(&sink, packet, extra).is_err() {
-                return self.mark_gone(stage);
-            }
+        let replay_bytes: usize = replay.iter().map(|event| self.event_bytes(event)).sum();
+        let extra = replay_bytes + queue.iter().map(|packet| self.packet_bytes(packet)).sum::<usize>();
+        let sent = self.send_replayed(&sink, &replay, extra).and_then(|()| {
+            queue.drain(..).try_for_each(|packet| self.send_packet_with_extra_capacity(&sink, packet, extra))
+        });
+        match sent {
+            Ok(()) => self.go_live(&mut stage, sink),
+            Err(SeatGone) => self.mark_gone(stage),
         }
-        self.go_live(&mut stage, sink);
     }
 
     fn go_live(&self, stage: &mut SeatStage, sink: SocketSink) {
@@ -82,17 +83,38 @@ impl Seat {
         replay: Vec<EventEncodings>,
     ) -> Result<(), SeatGone> {
         sink.send_events(first_events, &mut BurstCache::default()).map_err(|_| SeatGone)?;
-        for packet in replay.into_iter().map(SeatPacket::Event) {
-            sink.transport().wait_until_drained(self.queue_limit_for_packet(&packet)).await;
-            self.send_packet(sink, packet)?;
+        let mut unsent = replay.as_slice();
+        while !unsent.is_empty() {
+            let (count, bytes) = self.next_replay_part(unsent);
+            let (part, rest) = unsent.split_at(count);
+            sink.transport().wait_until_drained(self.queue_limit_before(bytes)).await;
+            self.send_replayed(sink, part, self.policy.burst_bytes)?;
+            unsent = rest;
         }
         Ok(())
     }
 
-    /// How full the queue may be when this packet is added: half the limit, or less if the packet needs more than the
-    /// other half.
-    fn queue_limit_for_packet(&self, packet: &SeatPacket) -> usize {
-        self.half_queue_bytes().min(self.bounds.queue_bytes_max.saturating_sub(self.packet_bytes(packet)))
+    /// The number and size of the events to write next: at least one, and as many as fit in an eighth of the queue.
+    fn next_replay_part(&self, unsent: &[EventEncodings]) -> (usize, usize) {
+        let (mut count, mut bytes) = (0, 0);
+        for event_bytes in unsent.iter().map(|event| self.event_bytes(event)) {
+            if count > 0 && bytes + event_bytes > self.bounds.queue_bytes_max / 8 {
+                break;
+            }
+            count += 1;
+            bytes += event_bytes;
+        }
+        (count, bytes)
+    }
+
+    fn send_replayed(&self, sink: &SocketSink, events: &[EventEncodings], extra: usize) -> Result<(), SeatGone> {
+        let events = Vec::from_iter(events.iter().map(|event| self.choose_event_encoding(event)));
+        sink.send_together(&events, extra).map_err(|error| self.handle_write_error(error))
+    }
+
+    /// How full the queue may be when `bytes` are added: half the limit, or less if they need more than the other half.
+    fn queue_limit_before(&self, bytes: usize) -> usize {
+        self.half_queue_bytes().min(self.bounds.queue_bytes_max.saturating_sub(bytes))
     }
 
     /// Moves the queued packets to the socket in batches, so that the player can add more in between. The last batch
@@ -102,8 +124,8 @@ impl Seat {
             let queue_limit = {
                 let mut stage = self.stage.lock();
                 let SeatStage::Waiting { queue, bytes, .. } = &mut *stage else { return Err(SeatGone) };
-                let fits =
-                    |packet: &mut SeatPacket| sink.transport().queued_bytes() <= self.queue_limit_for_packet(packet);
+                let limit_before = |packet: &SeatPacket| self.queue_limit_before(self.packet_bytes(packet));
+                let fits = |packet: &mut SeatPacket| sink.transport().queued_bytes() <= limit_before(packet);
                 while let Some(packet) = queue.pop_front_if(fits) {
                     *bytes = bytes.saturating_sub(self.packet_bytes(&packet));
                     if self.send_packet(&sink, packet).is_err() {
@@ -115,7 +137,7 @@ impl Seat {
                     self.go_live(&mut stage, sink);
                     return Ok(());
                 };
-                self.queue_limit_for_packet(next)
+                limit_before(next)
             };
             sink.transport().wait_until_drained(queue_limit).await;
         }

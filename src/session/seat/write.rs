@@ -238,7 +238,7 @@ impl Seat {
     }
 
     /// A slow client is counted only once, because the first error ends its seat.
-    fn handle_write_error(&self, error: SocketSinkError) -> SeatGone {
+    pub(super) fn handle_write_error(&self, error: SocketSinkError) -> SeatGone {
         match error {
             SocketSinkError::Full => self.cut_slow_client("its queue is full"),
             SocketSinkError::Closed => SeatGone,
@@ -260,9 +260,13 @@ impl Seat {
         SeatGone
     }
 
+    pub(super) fn event_bytes(&self, event: &EventEncodings) -> usize {
+        event.with_offset.wire_bytes(self.ns.as_str())
+    }
+
     pub(super) fn packet_bytes(&self, packet: &SeatPacket) -> usize {
         match packet {
-            SeatPacket::Event(event) => event.with_offset.wire_bytes(self.ns.as_str()),
+            SeatPacket::Event(event) => self.event_bytes(event),
             SeatPacket::Unlogged(event, _) | SeatPacket::Offset(event) => event.wire_bytes(self.ns.as_str()),
             SeatPacket::Ack(_, body) => body.get().len() + ACK_OVERHEAD_BYTES,
             SeatPacket::Disconnect => 0,

@@ -11,7 +11,10 @@ use super::*;
 use crate::{
     client::{Transport, Transports, transport::connection::DetachedConnection},
     packet::frame::{masked_text_frame, text_frame},
-    workarounds::outbound_packet_editor::PacketSubstitution,
+    workarounds::{
+        outbound_packet_editor::PacketSubstitution,
+        preframed_events::{BurstPacket, FramedEventBurst},
+    },
 };
 
 const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
@@ -83,6 +86,31 @@ async fn large_write_is_accepted_and_counts_as_queued_until_sent() {
     flushed.unwrap();
     assert_eq!(read.unwrap(), payload);
     assert_eq!(transport.queued_bytes(), 0);
+}
+
+#[tokio::test]
+async fn flush_marker_behind_a_large_burst_is_pending_until_the_burst_is_sent() {
+    let (mut stream, mut client, transport) = websocket_pair().await;
+    let json = format!(r#"["large","{}",1]"#, "x".repeat(MORE_THAN_KERNEL_BUFFERS));
+    let packet = BurstPacket { is_ack: false, ack_id: None, json: &json, attachments: None };
+    let burst = FramedEventBurst::for_one_client("/", [packet]);
+    let mut placeholder = Vec::new();
+    let send_placeholder = |json| {
+        placeholder = text_frame(format!("42{json}").as_bytes());
+        Ok::<_, ()>(())
+    };
+    transport.add_queued_bytes(burst.frames.len());
+    transport.outbound_editor().bursts.enqueue(&burst, send_placeholder).unwrap();
+    transport.substitute_outbound_packet(PacketSubstitution::Exact { from: b"41".to_vec(), to: b"41".to_vec() });
+    let marker = text_frame(b"41");
+
+    assert_eq!(stream.write(&[&placeholder[..], &marker].concat()).await.unwrap(), placeholder.len());
+    assert!(transport.outbound_editor().has_pending_edits());
+    let mut seen = vec![0; burst.frames.len() + marker.len()];
+    let (written, read) = tokio::join!(stream.write_all(&marker), client.read_exact(&mut seen));
+    written.and(read).unwrap();
+    assert!(seen == [&burst.frames[..], &marker].concat());
+    assert!(!transport.outbound_editor().has_pending_edits());
 }
 
 #[tokio::test]

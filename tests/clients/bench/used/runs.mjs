@@ -76,24 +76,33 @@ async function measureChat(clients) {
   }
 }
 
-async function measureWorker(clients, steps, env) {
-  const cluster = await Cluster.start({ settings: { "workers.namespaces": "/" } });
+/** Calls `body` with a cluster that has `worker_program.mjs` as its worker. */
+export async function withWorker({ nodes, hasRecovery }, body) {
+  const cluster = await Cluster.start({ nodes, settings: { "workers.namespaces": "/" } });
   const port = await freePort();
   const worker = spawnGuarded(process.execPath, [WORKER], {
-    env: { ...process.env, ...env, PORT: port, MOIM_NODES: `127.0.0.1:${cluster.nodes[0].admin}` },
+    env: {
+      ...process.env,
+      RECOVERY: hasRecovery ? "1" : "",
+      PORT: port,
+      MOIM_NODES: `127.0.0.1:${cluster.nodes[0].admin}`,
+    },
     logFile: join(cluster.folder, "worker.log"),
   });
   try {
     await eventually("the worker listens", () => http(port, "/"));
-    return await measureNodes(cluster, clients, steps);
+    return await body(cluster);
   } finally {
     worker.kill("SIGKILL");
     await cluster.destroy();
   }
 }
 
+const measureWorker = (hasRecovery, steps) => (clients) =>
+  withWorker({ hasRecovery }, (cluster) => measureNodes(cluster, clients, steps));
+
 export const RUNS = {
   chat: measureChat,
-  workers: (clients) => measureWorker(clients, WORKER_STEPS, { RECOVERY: "" }),
-  recovery: (clients) => measureWorker(clients, RECOVERY_STEPS, { RECOVERY: "1" }),
+  workers: measureWorker(false, WORKER_STEPS),
+  recovery: measureWorker(true, RECOVERY_STEPS),
 };
