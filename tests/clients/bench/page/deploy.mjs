@@ -139,7 +139,7 @@ export const deploy = {
     runs: 5,
     clients: 1000,
     rate: 100,
-    drainWindowMs: 3000,
+    drainWindowMs: 10_000,
     warmUpMs: 1000,
     marginMs: 500,
     busyLoops: 2 * availableParallelism(),

@@ -14,11 +14,11 @@ const { SECTIONS } = await import("./sections.mjs");
 const DEBIAN_PACKAGES = { cc: "gcc" };
 const USAGE = `scripts/bench.sh [OPTIONS] [SECTION…]     all sections unless some are named
 
-Measures the tables of src/docs/reference/benchmarks.md. All sections take about 35 minutes on two cores, which must be otherwise idle.
+Measures the tables of src/docs/reference/benchmarks.md. All sections take about 50 minutes on two cores, which must be otherwise idle.
 
   --quick            use small sizes, to try the script; the figures then mean little
   --runs N           runs of the deploy section (default 5)
-  --drain-window MS  time over which a server of the deploy section closes its clients (default 3000)
+  --drain-window MS  time over which a server of the deploy section closes its clients (default 10000)
   MOIM_BIN           a built moim; without it, a release is built
 
 ${Object.entries(SECTIONS)
