@@ -115,7 +115,7 @@ impl EncodedEvent {
         matches!(self.origin, EventOrigin::Broadcast { .. })
     }
 
-    /// How much this event raises a queue's limit, if it takes `bytes` there.
+    /// The extra capacity that a queue gains with this event, whose size on the wire is `bytes`.
     fn queue_allowance(&self, bytes: usize) -> usize {
         if self.is_broadcast() { large_broadcast_allowance(bytes) } else { 0 }
     }

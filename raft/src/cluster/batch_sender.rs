@@ -295,7 +295,7 @@ pub(crate) async fn stamp_and_append_batch(
     refuse_growth_on_full_disk(&consensus.space, replica, &mut batch)?;
     consensus.check_not_paused()?;
     batch.stamp = clock.batch_stamp();
-    // Without spare capacity, because the log's cache counts only an entry's length.
+    // The payload's spare capacity is freed, because the log's cache counts only an entry's length.
     let payload =
         EncodedBatch(Bytes::from(codec::encode_with_envelope(EnvelopeKind::Batch, &batch)?.into_boxed_slice()));
     match consensus.raft.client_write(payload).await {

@@ -38,7 +38,7 @@ use crate::{
 };
 
 const STATE_HASHES_KEPT: usize = 1024;
-/// How long a wait for the state may hold up the store's other tasks.
+/// The longest wait for the state's lock before another thread takes over the store's other tasks.
 const LOCK_WAIT_ON_THREAD_MAX: Duration = Duration::from_millis(2);
 
 type CostObserver = Box<dyn Fn(&User, Cost) + Send + Sync>;

@@ -112,7 +112,7 @@ impl Seat {
         sink.send_together(&events, extra).map_err(|error| self.handle_write_error(error))
     }
 
-    /// How full the queue may be when `bytes` are added: half the limit, or less if they need more than the other half.
+    /// The largest queue to which `bytes` may be added: half the limit, or less if they need more than the other half.
     fn queue_limit_before(&self, bytes: usize) -> usize {
         self.half_queue_bytes().min(self.bounds.queue_bytes_max.saturating_sub(bytes))
     }
