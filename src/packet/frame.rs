@@ -1,6 +1,8 @@
 //! Just enough WebSocket framing (RFC 6455, section 5.2) to build and edit a server's unmasked, unfragmented frames,
 //! and to handle a client's small text frames. Payloads are never interpreted.
 
+use std::{iter, ops::Range};
+
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -152,54 +154,50 @@ pub enum PacketEdit {
     ReplaceWithFrames(Bytes),
 }
 
-/// Applies `edit` to each packet in `written`. Returns `None` if nothing changes.
+/// The packets in `written`, each with the range of its frame.
 ///
 /// `written` must begin at a frame boundary. This walks from frame to frame, so that bytes inside a message are never
 /// mistaken for a frame.
+pub(crate) fn framed_packets(written: &[u8]) -> impl Iterator<Item = (Range<usize>, FramedPacket<'_>)> {
+    let mut end = 0;
+    iter::from_fn(move || {
+        loop {
+            let start = end;
+            let (header_length, frame_length) = header_and_frame_lengths(&written[start..])?;
+            end += frame_length;
+            let payload = &written[start + header_length..end];
+            let packet = match written[start] {
+                TEXT_FRAME_FIRST_BYTE => FramedPacket::Text(payload),
+                BINARY_FRAME_FIRST_BYTE => FramedPacket::Attachment,
+                CLOSE_FRAME_FIRST_BYTE if payload.is_empty() => FramedPacket::EmptyCloseFrame,
+                _ => continue,
+            };
+            return Some((start..end, packet));
+        }
+    })
+}
+
+/// Applies `edit` to each packet in `written`, which must begin at a frame boundary. Returns `None` if nothing changes.
 pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     // Allocated at the first change. It then holds the output for `written[..copied_until]`.
     let mut edited: Option<Vec<u8>> = None;
-    let mut start = 0;
     let mut copied_until = 0;
-    while let Some((header_length, frame_length)) = header_and_frame_lengths(&written[start..]) {
-        let end = start + frame_length;
-        let payload = &written[start + header_length..end];
-        let change = match written[start] {
-            TEXT_FRAME_FIRST_BYTE => edit(FramedPacket::Text(payload)),
-            BINARY_FRAME_FIRST_BYTE => edit(FramedPacket::Attachment),
-            CLOSE_FRAME_FIRST_BYTE if payload.is_empty() => edit(FramedPacket::EmptyCloseFrame),
-            _ => None,
-        };
-        if let Some(change) = change {
-            let out = edited.get_or_insert_with(|| Vec::with_capacity(written.len() + 64));
-            let unchanged_until = if matches!(change, PacketEdit::Append(_)) { end } else { start };
-            out.extend(&written[copied_until..unchanged_until]);
-            match change {
-                PacketEdit::Replace(packet) if packet.is_empty() => {}
-                PacketEdit::Replace(packet) | PacketEdit::Append(packet) => out.extend(text_frame(&packet)),
-                PacketEdit::ReplaceWithFrames(frames) => out.extend_from_slice(&frames),
-            }
-            copied_until = end;
+    for (Range { start, end }, packet) in framed_packets(written) {
+        let Some(change) = edit(packet) else { continue };
+        let out = edited.get_or_insert_with(|| Vec::with_capacity(written.len() + 64));
+        let unchanged_until = if matches!(change, PacketEdit::Append(_)) { end } else { start };
+        out.extend(&written[copied_until..unchanged_until]);
+        match change {
+            PacketEdit::Replace(packet) if packet.is_empty() => {}
+            PacketEdit::Replace(packet) | PacketEdit::Append(packet) => out.extend(text_frame(&packet)),
+            PacketEdit::ReplaceWithFrames(frames) => out.extend_from_slice(&frames),
         }
-        start = end;
+        copied_until = end;
     }
     if let Some(out) = &mut edited {
         out.extend(&written[copied_until..]);
     }
     edited
-}
-
-/// The length of `written` up to and including the first text frame whose payload `is_last`, or else all of it.
-pub(crate) fn length_through_text_frame(written: &[u8], mut is_last: impl FnMut(&[u8]) -> bool) -> usize {
-    let mut start = 0;
-    while let Some((header_length, frame_length)) = header_and_frame_lengths(&written[start..]) {
-        let end = start + frame_length;
-        if written[start] == TEXT_FRAME_FIRST_BYTE && is_last(&written[start + header_length..end]) {
-            return end;
-        }
-        start = end;
-    }
-    written.len()
 }
 
 /// Returns the header length and total length of the first unmasked frame in `bytes`, or `None` if it is incomplete.

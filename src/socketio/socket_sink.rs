@@ -13,18 +13,18 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use socketioxide::{
-    SendError, SocketError,
+    SocketError,
     handler::{FromMessageParts, Value},
     socket::Socket,
 };
 use socketioxide_core::Str;
 
-use super::{AckSender, Hub, PeerAdapter, SocketRef, adapter::PacketType, queue_limit::large_broadcast_allowance};
+use super::{Hub, PeerAdapter, SocketRef, adapter::PacketType, queue_limit::large_broadcast_allowance};
 use crate::{
     client::Transport,
     workarounds::{
         flush_marker,
-        packet_size::{predict_event_wire_size, predict_packet_wire_size},
+        packet_size::predict_event_wire_size,
         preframed_events::{BurstCache, BurstPacket, BurstQueue, FramedEventBurst},
         recovery_offset,
     },
@@ -139,19 +139,14 @@ impl EncodedEvent {
 /// The ack that a client may request with an event. Used instead of `AckSender`, which does not expose whether an ack
 /// was requested or how long its id is.
 pub struct AckHandle {
-    sender: AckSender,
     id: Option<i64>,
 }
 
 impl FromMessageParts<PeerAdapter> for AckHandle {
     type Error = Infallible;
 
-    fn from_message_parts(
-        socket: &Arc<Socket<PeerAdapter>>,
-        data: &mut Value,
-        id: &Option<i64>,
-    ) -> Result<Self, Infallible> {
-        Ok(Self { sender: AckSender::from_message_parts(socket, data, id)?, id: *id })
+    fn from_message_parts(_: &Arc<Socket<PeerAdapter>>, _: &mut Value, id: &Option<i64>) -> Result<Self, Infallible> {
+        Ok(Self { id: *id })
     }
 }
 
@@ -189,6 +184,7 @@ pub struct SocketSink {
     adapter: Arc<PeerAdapter>,
     transport: Transport,
     limit: usize,
+    coalesces_bursts: bool,
     /// Set once the sink is poisoned. Locked while a packet is being queued, so that no packet can follow a failed one.
     error: Mutex<Option<SocketSinkError>>,
 }
@@ -198,11 +194,19 @@ impl SocketSink {
     /// connect handler. Returns `None` if the hub does not know the socket's namespace.
     pub fn new(hub: &Hub, socket: SocketRef, transport: Transport) -> Option<Self> {
         let adapter = hub.adapter(socket.ns())?;
-        Some(Self { socket, adapter, transport, limit: DEFAULT_SEND_QUEUE_BYTES, error: Mutex::new(None) })
+        let limit = DEFAULT_SEND_QUEUE_BYTES;
+        Some(Self { socket, adapter, transport, limit, coalesces_bursts: false, error: Mutex::new(None) })
     }
 
     pub fn with_limit(mut self, bytes: usize) -> Self {
         self.limit = bytes;
+        self
+    }
+
+    /// Lets the sink coalesce its [bursts](crate::workarounds::preframed_events). Nothing else may emit to its socket,
+    /// as Rust handlers do, because such a packet could be overtaken.
+    pub(crate) fn with_coalescing(mut self) -> Self {
+        self.coalesces_bursts = true;
         self
     }
 
@@ -222,15 +226,10 @@ impl SocketSink {
         kind: PacketType,
         extra_capacity: usize,
     ) -> Result<(), SocketSinkError> {
-        let id_digits = match kind {
-            PacketType::Event(Some(id)) | PacketType::Ack(id) => 1 + id.checked_ilog10().unwrap_or(0) as usize,
-            PacketType::Event(None) => 0,
-        };
-        let bytes = event.wire_bytes(self.socket.ns()) + id_digits;
+        let bytes = self.wire_bytes(event, kind);
         let extra_capacity = extra_capacity + event.queue_allowance(bytes);
         if let Some(queue) = self.burst_queue_for(bytes) {
-            let burst = FramedEventBurst::for_one_client(self.socket.ns(), [event.as_burst_packet(kind)]);
-            return self.enqueue_burst(queue, &burst, extra_capacity);
+            return self.enqueue_burst(queue, &self.frame_burst([event.as_burst_packet(kind)]), extra_capacity);
         }
         self.enqueue(bytes, extra_capacity, || {
             let attachments = event.attachments().cloned();
@@ -245,7 +244,7 @@ impl SocketSink {
             return events.iter().try_for_each(|event| self.send_packet(event, kind, extra_capacity));
         };
         let packets = events.iter().map(|event| event.as_burst_packet(kind));
-        self.enqueue_burst(queue, &FramedEventBurst::for_one_client(self.socket.ns(), packets), extra_capacity)
+        self.enqueue_burst(queue, &self.frame_burst(packets), extra_capacity)
     }
 
     /// Queues events in order, as one [burst](crate::workarounds::preframed_events) if possible.
@@ -296,19 +295,36 @@ impl SocketSink {
         extra_capacity: impl FnOnce(usize) -> usize,
     ) -> Result<(), SocketSinkError> {
         let Some(id) = ack.id else { return Ok(()) };
-        let ns = self.socket.ns();
-        let bytes = predict_packet_wire_size(ns, id.to_string().len(), "[]".len() + data.get().len());
-        let Some(queue) = self.burst_queue_for(bytes) else {
-            return self.enqueue(bytes, extra_capacity(bytes), || write_ack(ack, data));
+        let kind = PacketType::Ack(id);
+        let arguments = EncodedEvent { json: ["[", data.get(), "]"].concat().into(), origin: EventOrigin::Server };
+        self.send_packet(&arguments, kind, extra_capacity(self.wire_bytes(&arguments, kind)))
+    }
+
+    fn wire_bytes(&self, event: &EncodedEvent, kind: PacketType) -> usize {
+        let id_digits = match kind {
+            PacketType::Event(Some(id)) | PacketType::Ack(id) => 1 + id.checked_ilog10().unwrap_or(0) as usize,
+            PacketType::Event(None) => 0,
         };
-        let packet = BurstPacket { is_ack: true, ack_id: Some(id), json: &format!("[{data}]"), attachments: None };
-        self.enqueue_burst(queue, &FramedEventBurst::for_one_client(ns, [packet]), extra_capacity(bytes))
+        event.wire_bytes(self.socket.ns()) + id_digits
     }
 
     /// The queue of bursts, if a packet of this size should be one.
     fn burst_queue_for(&self, bytes: usize) -> Option<&BurstQueue> {
         let is_large = self.transport.queued_bytes() + bytes > UNFRAMED_QUEUE_BYTES_MAX;
-        if is_large { self.transport.burst_queue() } else { None }
+        if is_large {
+            self.transport.burst_queue()
+        } else if self.coalesces_bursts {
+            // Behind a waiting burst, any other packet would be overtaken by those that are coalesced with the burst.
+            self.transport.burst_queue().filter(|queue| !queue.is_empty())
+        } else {
+            None
+        }
+    }
+
+    fn frame_burst<'a>(&self, packets: impl IntoIterator<Item = BurstPacket<'a>>) -> FramedEventBurst {
+        // Pending edits are CONNECT replies, DISCONNECT packets and flush markers, which must not be overtaken either.
+        let can_coalesce = self.coalesces_bursts && self.socket.connected() && !self.transport.has_pending_edits();
+        FramedEventBurst::for_one_client(self.socket.ns(), packets, can_coalesce.then_some(self.socket.id))
     }
 
     fn enqueue_burst(
@@ -425,13 +441,4 @@ pub(crate) fn queue_flush_marker(socket: &SocketRef, transport: &Transport) -> R
     }
     transport.substitute_outbound_packet(flush_marker::flush_marker_removal(socket.ns()));
     socket.emit(flush_marker::FLUSH_MARKER_EVENT, &[(); 0]).map_err(|_| SocketSinkError::Closed)
-}
-
-fn write_ack(ack: AckHandle, data: &RawValue) -> Result<(), SocketError> {
-    match ack.sender.send(data) {
-        Err(SendError::Socket(error)) => Err(error),
-        // Raw JSON always serializes. If it did fail, that would be a gap like any other.
-        Err(SendError::Serialize(_)) => Err(SocketError::InternalChannelFull),
-        Ok(()) => Ok(()),
-    }
 }

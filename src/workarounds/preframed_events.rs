@@ -5,25 +5,29 @@
 //!
 //! - Time. socketioxide copies, queues and frames each packet for each socket, which is most of the cost of a busy
 //!   room. The room's sockets can share a burst instead.
-//! - Memory. A connection's write buffer and packet queue keep their largest size for as long as it lives.
+//! - Memory. A connection's write buffer and packet queue keep their largest size for as long as it lives. To keep the
+//!   queue short, a socket's consecutive bursts can be *coalesced*, so that they share one placeholder.
 //!
 //! Invariants:
 //! - A placeholder never reaches a client.
 //! - No other packet looks like a placeholder. It has the form `[17 ]`, whereas a real event begins with its name.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{collections::VecDeque, mem, ops::Range};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use socketioxide::socket::Sid;
 use socketioxide_core::Str;
 
 use super::recovery_offset;
 use crate::packet::{
-    frame,
+    frame::{self, FramedPacket},
     head::{NamespacePrefix, PacketKind, SocketIoPacketHead},
 };
 
 const BURST_PLACEHOLDER_SUFFIX: &str = " ]";
+/// Bursts are coalesced up to this size, because each is written in one piece.
+const COALESCED_BYTES_MAX: usize = 32 * 1024;
 
 /// The frames of one or more packets. Cheap to clone.
 #[derive(Clone)]
@@ -33,6 +37,8 @@ pub struct FramedEventBurst {
     last_offset: Option<Range<usize>>,
     /// True if the frames are the same for every client. Otherwise they are edited like any others.
     pub(super) is_shared: bool,
+    /// Consecutive bursts with the same key are coalesced.
+    coalescing_key: Option<Sid>,
 }
 
 /// An event or ack, in the parts that [`FramedEventBurst::for_one_client`] puts together.
@@ -75,11 +81,16 @@ impl FramedEventBurst {
                 last_offset = Some(frames.len() - packet_bytes..frames.len());
             }
         }
-        Some(Self { frames: frames.into(), last_offset, is_shared: true })
+        Some(Self { frames: frames.into(), last_offset, is_shared: true, coalescing_key: None })
     }
 
-    /// Frames any packets of the namespace `ns`, as socketioxide would.
-    pub(crate) fn for_one_client<'a>(ns: &str, packets: impl IntoIterator<Item = BurstPacket<'a>>) -> Self {
+    /// Frames any packets of the namespace `ns`, as socketioxide would. With a `coalescing_key`, they overtake whatever
+    /// has been queued in socketioxide since the previous burst.
+    pub(crate) fn for_one_client<'a>(
+        ns: &str,
+        packets: impl IntoIterator<Item = BurstPacket<'a>>,
+        coalescing_key: Option<Sid>,
+    ) -> Self {
         let mut frames = Vec::new();
         for packet in packets {
             frame::write_text_frame(&mut frames, &[packet.head(ns).as_bytes(), packet.json.as_bytes()]);
@@ -87,11 +98,23 @@ impl FramedEventBurst {
                 frame::write_binary_frame(&mut frames, attachment);
             }
         }
-        Self { frames: frames.into(), last_offset: None, is_shared: false }
+        Self { frames: frames.into(), last_offset: None, is_shared: false, coalescing_key }
     }
 
     pub fn last_offset_packet(&self) -> Option<&[u8]> {
         self.frames.get(self.last_offset.clone()?)
+    }
+
+    fn can_coalesce_with(&self, next: &Self) -> bool {
+        self.coalescing_key.is_some()
+            && self.coalescing_key == next.coalescing_key
+            && self.frames.len() + next.frames.len() <= COALESCED_BYTES_MAX
+    }
+
+    fn append(&mut self, next: &Self) {
+        let mut frames = Vec::from(mem::take(&mut self.frames));
+        frames.extend_from_slice(&next.frames);
+        self.frames = frames.into();
     }
 }
 
@@ -135,13 +158,17 @@ struct BurstQueueState {
 }
 
 impl BurstQueue {
-    /// Stores a burst, and calls `send` to queue its placeholder.
+    /// Stores a burst, and calls `send` to queue its placeholder, unless it is coalesced with the previous one.
     ///
     /// # Errors
     /// Returns the error of `send`, in which case the burst is discarded.
     pub fn enqueue<E>(&self, burst: &FramedEventBurst, send: impl FnOnce(String) -> Result<(), E>) -> Result<(), E> {
         let number = {
             let mut bursts = self.0.lock();
+            if let Some((_, last)) = bursts.waiting.back_mut().filter(|(_, last)| last.can_coalesce_with(burst)) {
+                last.append(burst);
+                return Ok(());
+            }
             bursts.last_number += 1;
             let number = bursts.last_number;
             bursts.waiting.push_back((number, burst.clone()));
@@ -150,16 +177,26 @@ impl BurstQueue {
         send(format!("[{number}{BURST_PLACEHOLDER_SUFFIX}")).inspect_err(|_| drop(self.remove(number)))
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().waiting.is_empty()
+    }
+
     /// The length of `frames` up to and including the placeholder with which their bursts reach `bytes`.
     pub(crate) fn length_with_bursts_of(&self, frames: &[u8], bytes: usize) -> usize {
         let waiting = &self.0.lock().waiting;
         let mut burst_bytes = 0;
-        frame::length_through_text_frame(frames, |packet| {
-            let index = parse_burst_placeholder(packet)
-                .and_then(|number| waiting.binary_search_by_key(&number, |(queued, _)| *queued).ok());
-            burst_bytes += index.map_or(0, |index| waiting[index].1.frames.len());
-            burst_bytes >= bytes
-        })
+        for (range, packet) in frame::framed_packets(frames) {
+            if let FramedPacket::Text(text) = packet
+                && let Some(number) = parse_burst_placeholder(text)
+                && let Ok(index) = waiting.binary_search_by_key(&number, |(queued, _)| *queued)
+            {
+                burst_bytes += waiting[index].1.frames.len();
+                if burst_bytes >= bytes {
+                    return range.end;
+                }
+            }
+        }
+        frames.len()
     }
 
     /// Removes and returns the burst with this number, or `None` if it was discarded.
@@ -249,7 +286,7 @@ mod tests {
             BurstPacket { attachments: Some(&attachments), ..event(r#"["files",{},{},"me"]"#) },
             BurstPacket { is_ack: true, ack_id: Some(9), attachments: Some(&attachments), json: "[{},{}]" },
         ];
-        let placeholder = enqueue(&editor, &FramedEventBurst::for_one_client("/g", packets));
+        let placeholder = enqueue(&editor, &FramedEventBurst::for_one_client("/g", packets, None));
 
         let offset = r#"42/g,["moim:offset","m1" ]"#;
         let binary_frames = b"\x82\x03one\x82\x03two".to_vec();
@@ -261,6 +298,32 @@ mod tests {
             binary_frames,
         ];
         assert!(editor.edit_frames(&text_frames(&[&placeholder]), || {}) == Some(wanted.concat()));
+    }
+
+    #[test]
+    fn only_consecutive_waiting_bursts_with_one_key_are_coalesced() {
+        let bursts = BurstQueue::default();
+        let (ada, bob) = (Some(Sid::new()), Some(Sid::new()));
+        let is_coalesced = |json: &str, key| {
+            let packet = BurstPacket { is_ack: false, ack_id: None, json, attachments: None };
+            let mut has_placeholder = false;
+            let send = |_| {
+                has_placeholder = true;
+                Ok::<_, ()>(())
+            };
+            bursts.enqueue(&FramedEventBurst::for_one_client("/", [packet], key), send).expect("queued");
+            !has_placeholder
+        };
+
+        assert!(!is_coalesced(r#"["a"]"#, ada));
+        assert!(is_coalesced(r#"["b"]"#, ada));
+        assert_eq!(bursts.remove(1).expect("waiting").frames, text_frames(&[r#"42["a"]"#, r#"42["b"]"#]));
+        assert!(!is_coalesced(r#"["c"]"#, ada), "the previous burst has been written");
+        assert!(!is_coalesced(r#"["d"]"#, bob), "the key differs");
+        assert!(!is_coalesced(r#"["e"]"#, ada), "another burst lies in between");
+        assert!(!is_coalesced(&format!(r#"["{}"]"#, "x".repeat(COALESCED_BYTES_MAX)), ada), "they would be too large");
+        assert!(!is_coalesced(r#"["f"]"#, None));
+        assert!(!is_coalesced(r#"["g"]"#, None), "neither has a key");
     }
 
     #[test]

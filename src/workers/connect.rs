@@ -66,7 +66,7 @@ impl Admission for Arc<Workers> {
         let Some(AttachedSeat { seat, replay, .. }) = socket.extensions.remove() else { return };
         match self.sessions.open_sink(socket.into()) {
             // Apps often emit a lot right after `connection`, and only a live seat applies backpressure to its worker.
-            Some(sink) => seat.attach_socket_at_once(sink, replay),
+            Some(sink) => seat.attach_socket_at_once(sink.with_coalescing(), replay),
             None => seat.evict(),
         }
     }

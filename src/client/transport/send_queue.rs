@@ -72,9 +72,14 @@ impl Transport {
         }
     }
 
-    /// Waits until all substitutions are written and all CONNECTs have their reply, or the transport has ended.
+    /// True until all substitutions are written and all CONNECTs have their reply.
+    pub(crate) fn has_pending_edits(&self) -> bool {
+        self.0.editor.has_pending_edits()
+    }
+
+    /// Waits until no edit is pending, or the transport has ended.
     pub(crate) async fn wait_for_outbound_edits(&self) {
-        self.wait_until(|| !self.0.editor.has_pending_edits()).await;
+        self.wait_until(|| !self.has_pending_edits()).await;
     }
 
     /// Records that the server has removed the client from this namespace, so that the client may connect to it again.

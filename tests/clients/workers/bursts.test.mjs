@@ -48,6 +48,23 @@ test(
 );
 
 test(
+  "a burst keeps its order across packet sizes and namespaces",
+  withWorkers({ nodes: 1 }, async ({ app }) => {
+    await app.start("bursts");
+    const client = await app.connect();
+    const other = await app.connectBeside(client, "/other");
+    const pages = [];
+    for (const { socket } of [client, other]) socket.on("page", (page) => pages.push(page));
+
+    const sizes = [0, 0, 600, 0, 10, 40_000, 0];
+    const steps = range(2000).map((page) => [page % 11 < 8 ? "/" : "/other", sizes[page % sizes.length]]);
+    client.socket.emit("interleave", steps);
+    await client.until("all pages", () => pages.length >= steps.length);
+    assert.deepEqual(pages, range(steps.length));
+  }),
+);
+
+test(
   "a client that stops reading is cut off, and its worker names the setting",
   withWorkers({ nodes: 1 }, async ({ app, cluster, cleanup, scenario }) => {
     const proxy = await Proxy.start({ target: cluster.nodes[0].client });

@@ -93,7 +93,7 @@ async fn flush_marker_behind_a_large_burst_is_pending_until_the_burst_is_sent() 
     let (mut stream, mut client, transport) = websocket_pair().await;
     let json = format!(r#"["large","{}",1]"#, "x".repeat(MORE_THAN_KERNEL_BUFFERS));
     let packet = BurstPacket { is_ack: false, ack_id: None, json: &json, attachments: None };
-    let burst = FramedEventBurst::for_one_client("/", [packet]);
+    let burst = FramedEventBurst::for_one_client("/", [packet], None);
     let mut placeholder = Vec::new();
     let send_placeholder = |json| {
         placeholder = text_frame(format!("42{json}").as_bytes());

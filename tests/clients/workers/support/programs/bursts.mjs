@@ -1,4 +1,5 @@
 // Emits many pages at once: in `connection` if the client's `auth` asks for them, or on request.
+import { setImmediate } from "node:timers/promises";
 import { createIo, serve } from "../runtime.mjs";
 
 function emitPages(socket, { count, bytes }) {
@@ -12,5 +13,14 @@ io.on("connection", (socket) => {
   socket.on("pages", (size) => emitPages(socket, size));
   socket.on("share", (document) => socket.broadcast.emit("document", document.length, document));
   socket.on("ping", (ack) => ack());
+  // Each step is a namespace and a size. There is only one client.
+  socket.on("interleave", async (steps) => {
+    for (const [page, [ns, bytes]] of steps.entries()) {
+      const [target] = io.of(ns).sockets.values();
+      target.emit("page", page, "x".repeat(bytes));
+      if (page % 50 === 0) await setImmediate();
+    }
+  });
 });
+io.of("/other");
 await serve(io);
