@@ -17,6 +17,9 @@ use crate::{
 };
 
 const LOG_ENTRY_OVERHEAD_BYTES: u64 = size_of::<LogEntry>() as u64;
+/// The cache serves the state machine and followers that keep up. This is a few seconds' worth at any rate of writes,
+/// because a higher rate makes entries larger.
+const CACHED_ENTRIES_MAX: usize = 4096;
 
 /// Not a valid segment number, because those start at 1.
 const QUEUED: u32 = 0;
@@ -97,7 +100,7 @@ pub struct LogTail {
 }
 
 impl LogTail {
-    /// An empty log that caches `cache_bytes` of entries, plus any that are still queued.
+    /// An empty log that caches up to `cache_bytes` of entries, plus any that are still queued.
     pub fn new(cache_bytes: usize) -> Self {
         Self {
             vote: None,
@@ -173,7 +176,8 @@ impl LogTail {
             let is_queued = self.locations[at].is_queued();
             let cached_bytes = self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at)
                 + LOG_ENTRY_OVERHEAD_BYTES * self.cached.len() as u64;
-            if is_queued || cached_bytes <= self.cache_bytes_max {
+            let is_within_limits = cached_bytes <= self.cache_bytes_max && self.cached.len() <= CACHED_ENTRIES_MAX;
+            if is_queued || is_within_limits {
                 break;
             }
             self.cached.pop_front();
@@ -382,6 +386,17 @@ mod tests {
         assert_eq!(planned_wal_positions(&read_from(6, 15)), [(3, 110)], "only one entry fits in 15 bytes");
         assert_eq!(planned_wal_positions(&read_from(6, 1)), [(3, 110)], "at least one entry is read");
         assert_eq!(read_from(9, 1).stored, []);
+    }
+
+    #[test]
+    fn small_entries_are_evicted_by_their_number() {
+        let mut tail = LogTail::new(usize::MAX);
+        let total = CACHED_ENTRIES_MAX + 2;
+        let queued = append_blank_entries(&mut tail, 1, 0..total as u64);
+        assert_eq!(tail.cached_and_total_entries(), (total, total));
+        tail.mark_written(queued, wal_position(1, 100));
+        assert_eq!(tail.cached_and_total_entries(), (CACHED_ENTRIES_MAX, total));
+        assert_eq!(planned_wal_positions(&tail.plan_read(0, 3, u64::MAX)), [(1, 100), (1, 110)]);
     }
 
     #[test]
