@@ -109,6 +109,17 @@ impl ConnectTracker {
         }
     }
 
+    /// True if a packet that begins with `head` is an event or ack for a namespace that the client is neither in nor
+    /// connecting to. False if `head` is too short to tell.
+    pub(crate) fn is_for_absent_namespace(&self, head: &[u8]) -> bool {
+        match SocketIoPacketHead::read(head) {
+            Ok(SocketIoPacketHead { kind: PacketKind::Event | PacketKind::Ack, ns, rest: Some([_, ..]), .. }) => {
+                self.lock().iter().all(|each| *each.name != *ns)
+            }
+            _ => false,
+        }
+    }
+
     /// True if the client is in no namespace and has no pending CONNECT.
     pub fn is_empty(&self) -> bool {
         self.lock().is_empty()
@@ -204,6 +215,19 @@ mod tests {
         assert_eq!(count_early(), in_g.len(), "/g has no reply yet");
         tracker.record_outbound(b"44/g,{}");
         assert_eq!(count_early(), 0, "a refusal is a reply too");
+    }
+
+    #[test]
+    fn namespace_is_absent_after_a_disconnect() {
+        let tracker = ConnectTracker::default();
+        assert_accepted(&tracker, &["40", "40/game,"]);
+        tracker.remove_namespace("/");
+        for packet in ["42[]", "431[]", "451-[{}]", "42/other,[]"] {
+            assert!(tracker.is_for_absent_namespace(packet.as_bytes()), "{packet}");
+        }
+        for packet in ["42/game,[]", "42/ga", "42", "40", "41", "3", "b4A"] {
+            assert!(!tracker.is_for_absent_namespace(packet.as_bytes()), "{packet}");
+        }
     }
 
     #[test]

@@ -72,6 +72,10 @@ where
     }
 
     pub(super) async fn handle_post(&mut self, transport: Transport, parts: Parts, body: Bytes) -> Response<Body> {
+        // An error would keep the client from polling for its DISCONNECT, so such a post is discarded instead.
+        if only_races_with_disconnect(&transport, &body) {
+            return post_accepted_response();
+        }
         if transport.is_ending() {
             // A client that gets this response never polls again, so a graceful close need not wait for a poll.
             transport.cut();
@@ -106,7 +110,7 @@ where
                 if let Some(delay) = throttle_delay {
                     _ = timeout(delay, transport.closed()).await;
                 }
-                long_poll::uncached_text_response(Body::from("ok"), "ok".len())
+                post_accepted_response()
             }
             // The session is a WebSocket by now, so this post is not from its client and must not end it.
             _ if transport.is_websocket() => ENGINEIO_BAD_REQUEST_ERROR.response(),
@@ -156,8 +160,22 @@ where
     }
 }
 
+fn post_accepted_response() -> Response<Body> {
+    long_poll::uncached_text_response(Body::from("ok"), "ok".len())
+}
+
+fn is_binary(packet: &[u8]) -> bool {
+    packet.starts_with(b"b")
+}
+
+/// True if the post has nothing but packets that race with a DISCONNECT, and their attachments.
+fn only_races_with_disconnect(transport: &Transport, post: &[u8]) -> bool {
+    !is_binary(post)
+        && !post.is_empty()
+        && polling_body::body_packets(post).all(|packet| is_binary(packet) || transport.races_with_disconnect(packet))
+}
+
 fn report_protocol_mismatches(transport: &Transport, post: &[u8]) {
-    let is_binary = |packet: &[u8]| packet.starts_with(b"b");
     let has_no_namespace = || transport.outbound_editor().connects.is_empty();
     if is_binary(post) && has_no_namespace() {
         protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());

@@ -23,6 +23,14 @@ impl Transport {
         leases.len() <= NAMESPACES_PER_TRANSPORT_MAX
     }
 
+    /// True if the client has sent this packet before it could know that the server has disconnected it. socketioxide
+    /// must not get the packet yet, because it would end the session and discard the DISCONNECT and all that is queued
+    /// before it.
+    pub(in crate::client) fn races_with_disconnect(&self, head: &[u8]) -> bool {
+        self.0.editor.connects.is_for_absent_namespace(head)
+            && (self.has_pending_edits() || self.app_work().is_closing())
+    }
+
     /// Takes the lease of a CONNECT that has reached its middleware. `None` if the namespace is not dynamic.
     pub(crate) fn take_connect_lease(&self, ns: &str) -> Option<NamespaceLease> {
         let leases = &mut self.lock().connect_leases;

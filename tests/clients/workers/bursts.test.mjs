@@ -9,6 +9,8 @@ const MANY_PACKETS = { count: 50_000, bytes: 10 };
 /// This needs a client that is fast in fact, and so a machine that is not busy.
 const MANY_BYTES = { count: 1000, bytes: 100_000 };
 
+const [PING, PONG] = ["2", "3"];
+
 async function assertAllPages(client, { count }) {
   await client.until("all pages, or a disconnect", () => client.events.length === count || client.history.length > 1);
   assert.deepEqual([client.history, client.values("page")], [["new"], range(count)]);
@@ -61,6 +63,31 @@ test(
     client.socket.emit("interleave", steps);
     await client.until("all pages", () => pages.length >= steps.length);
     assert.deepEqual(pages, range(steps.length));
+  }),
+);
+
+test(
+  "a polling client that is still sending gets its last events and its DISCONNECT",
+  withWorkers({ nodes: 1 }, async ({ app, cluster }) => {
+    await app.start("bursts");
+    const observer = await app.connect();
+    const url = `${cluster.nodes[0].url}/socket.io/?EIO=4&transport=polling`;
+    const { sid } = JSON.parse((await (await fetch(url)).text()).slice(1));
+    const send = async (options) => (await fetch(`${url}&sid=${sid}`, options)).text();
+    const post = (body) => send({ method: "POST", body });
+    async function poll() {
+      const packets = (await send()).split("\x1e");
+      if (packets.includes(PING)) await post(PONG);
+      const messages = packets.filter((packet) => packet !== PING);
+      return messages.length > 0 ? messages : poll();
+    }
+    await post("40");
+    assert.match((await poll())[0], /^40\{/);
+
+    await post('42["kick",{"count":2,"bytes":1}]');
+    await observer.received("kicked");
+    assert.equal(await post('42["typing"]'), "ok");
+    assert.deepEqual(await poll(), ['42["page",0,"x"]', '42["page",1,"x"]', "41"]);
   }),
 );
 

@@ -10,7 +10,7 @@
 //!
 //! - The filter *holds* input that it cannot forward yet: an incomplete *head* (the first bytes of a packet), or an
 //!   early packet with everything after it. A packet is *early* if it arrives during a pause for an upgrade in place
-//!   (`node::upgrade`), or before the CONNECT reply for its namespace.
+//!   (`node::upgrade`), or before its namespace's CONNECT reply or DISCONNECT is written.
 //! - The stack buffer lasts for one `poll_read`. Its excess, `ahead`, moves to `buffered`.
 //! - `buffered` keeps the filtered bytes that did not fit. The next read returns them first.
 
@@ -151,7 +151,9 @@ impl ClientStream {
         let Some(transport) = self.connection.transport() else { return FilterOutput::Unchanged };
         let connect_tracker = &transport.outbound_editor().connects;
         let is_pausing = self.phase() == ConnectionPhase::PauseRequested;
-        let is_early = |head: &[u8]| is_pausing || connect_tracker.precedes_connect_reply(head);
+        let is_early = |head: &[u8]| {
+            is_pausing || connect_tracker.precedes_connect_reply(head) || transport.races_with_disconnect(head)
+        };
         let mut must_cut = false;
         let on_connect_or_disconnect = |head: &[u8]| {
             let is_acceptable = transport.record_inbound(head);

@@ -2,6 +2,7 @@
 
 use std::os::fd::AsFd;
 
+use futures_util::FutureExt;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -111,6 +112,19 @@ async fn flush_marker_behind_a_large_burst_is_pending_until_the_burst_is_sent() 
     written.and(read).unwrap();
     assert!(seen == [&burst.frames[..], &marker].concat());
     assert!(!transport.outbound_editor().has_pending_edits());
+}
+
+#[tokio::test]
+async fn event_is_held_while_its_namespaces_disconnect_is_unwritten() {
+    let (mut stream, mut client, transport) = websocket_pair().await;
+    transport.substitute_outbound_packet(PacketSubstitution::Exact { from: b"41".to_vec(), to: b"41".to_vec() });
+    let [pong, event] = [b"3".as_slice(), br#"42["late"]"#].map(masked_text_frame);
+    client.write_all(&[&pong[..], &event].concat()).await.unwrap();
+
+    expect_stream_bytes(&mut stream, &pong).await;
+    assert!(stream.read_u8().now_or_never().is_none());
+    stream.write_all(&text_frame(b"41")).await.unwrap();
+    expect_stream_bytes(&mut stream, &event).await;
 }
 
 #[tokio::test]

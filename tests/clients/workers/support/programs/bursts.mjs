@@ -13,6 +13,11 @@ io.on("connection", (socket) => {
   socket.on("pages", (size) => emitPages(socket, size));
   socket.on("share", (document) => socket.broadcast.emit("document", document.length, document));
   socket.on("ping", (ack) => ack());
+  socket.on("kick", (size) => {
+    emitPages(socket, size);
+    socket.disconnect();
+    io.emit("kicked");
+  });
   // Each step is a namespace and a size. There is only one client.
   socket.on("interleave", async (steps) => {
     for (const [page, [ns, bytes]] of steps.entries()) {
