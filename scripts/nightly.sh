@@ -138,7 +138,7 @@ packaging() {
 systems() {
   install_from_conda actionlint actionlint actionlint=1.7 && "$TOOLS/actionlint/bin/actionlint" &&
     install_from_conda rust rustc --no-deps \
-      rust{,-std-aarch64-apple-darwin,-std-x86_64-pc-windows-msvc,-std-"$(rustc --print host-tuple)"}=1.96.0 &&
+      rust{,-std-aarch64-apple-darwin,-std-x86_64-pc-windows-msvc,-std-"$(rustc --print host-tuple)"}=1.100 &&
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 

@@ -142,5 +142,8 @@ pub mod adapter {
 #[path = "../raft/tests/common/open_file_limit.rs"]
 mod open_file_limit;
 #[cfg(test)]
+#[path = "../raft/tests/common/script_arguments.rs"]
+mod script_arguments;
+#[cfg(test)]
 #[path = "../raft/tests/common/script_directory.rs"]
 mod script_directory;

@@ -83,6 +83,9 @@ mod golden;
 #[path = "../tests/common/open_file_limit.rs"]
 mod open_file_limit;
 #[cfg(test)]
+#[path = "../tests/common/script_arguments.rs"]
+mod script_arguments;
+#[cfg(test)]
 #[path = "../tests/common/script_directory.rs"]
 mod script_directory;
 #[cfg(test)]

@@ -9,7 +9,7 @@
 # --stop-timeout (in a Compose file: stop_grace_period) says otherwise.
 
 # The base images. The glibc of RUNTIME_IMAGE must not be older than that of BUILD_IMAGE.
-ARG BUILD_IMAGE=rust:1.95-slim-bookworm
+ARG BUILD_IMAGE=rust:1.100-slim-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build

@@ -100,7 +100,7 @@ fn decode_hex_and_base64(text: &str) -> impl Iterator<Item = Vec<u8>> {
         decoder.decode(unpadded).or_else(|_| decoder.decode(&unpadded[..unpadded.len() / 4 * 4])).ok()
     });
     let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect();
-    let from_hex = digits.map(|digits| digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect());
+    let from_hex = digits.map(|digits| digits.as_chunks().0.iter().map(|[high, low]| high << 4 | low).collect());
     from_hex.into_iter().chain(from_base64)
 }
 

@@ -53,7 +53,7 @@ impl RateMeter {
         let cost = rate.cost_nanos(amount);
         let burst_until = now.saturating_add(rate.cost_nanos(rate.burst));
         let mut wait = Duration::ZERO;
-        let update = self.0.fetch_update(Relaxed, Relaxed, |spent_until| {
+        let update = self.0.try_update(Relaxed, Relaxed, |spent_until| {
             let new_spent_until = spent_until.max(now).saturating_add(cost);
             wait = Duration::from_nanos(new_spent_until.saturating_sub(burst_until));
             (wait <= wait_max).then_some(new_spent_until)
@@ -70,7 +70,7 @@ impl RateMeter {
     pub(crate) fn refund(&self, amount: u64, rate: RateLimit) {
         _ = self
             .0
-            .fetch_update(Relaxed, Relaxed, |spent_until| Some(spent_until.saturating_sub(rate.cost_nanos(amount))));
+            .try_update(Relaxed, Relaxed, |spent_until| Some(spent_until.saturating_sub(rate.cost_nanos(amount))));
     }
 
     /// The amount that was spent and has not been replenished yet.

@@ -18,6 +18,7 @@ use tokio::task::yield_now;
 /// A waker that owns a value, and drops it when it is woken.
 struct DropOnWake<T>(T);
 
+#[expect(clippy::manual_noop_waker, reason = "`Waker::noop` owns nothing that it could drop")]
 impl<T> Wake for DropOnWake<T> {
     fn wake(self: Arc<Self>) {}
 }

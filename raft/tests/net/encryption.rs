@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use moim_raft::{
     Error, NodeId, Result,
     level::{KNOWN, Level, Levels},

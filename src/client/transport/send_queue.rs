@@ -26,7 +26,7 @@ impl Transport {
 
     /// Removes bytes from the count, because they were written or socketioxide did not accept their packet.
     pub fn subtract_queued_bytes(&self, bytes: usize) {
-        self.0.queue.bytes.fetch_update(Relaxed, Relaxed, |queued| Some(queued.saturating_sub(bytes))).ok();
+        self.0.queue.bytes.try_update(Relaxed, Relaxed, |queued| Some(queued.saturating_sub(bytes))).ok();
         self.0.progress.notify_waiters();
     }
 

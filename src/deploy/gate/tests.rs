@@ -16,11 +16,15 @@
 
 use std::error::Error;
 
-use goldenscript::{Argument, Command};
+use goldenscript::{Command, Context};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{admin::status_types::ClusterStatus, script_directory};
+use crate::{
+    admin::status_types::ClusterStatus,
+    script_arguments::{positional_arguments, take_parsed},
+    script_directory,
+};
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;
 
@@ -52,12 +56,12 @@ impl GateRunner {
         self.nodes.iter_mut().filter(|node| name == "*" || node["id"] == name).for_each(change);
     }
 
-    fn set(&mut self, name: &str, fields: &[Argument]) {
-        for Argument { key, value, .. } in fields {
-            let value = serde_json::from_str(value).unwrap_or_else(|_| Value::String(value.clone()));
-            let path = || key.iter().flat_map(|key| key.split('.'));
+    fn set(&mut self, name: &str, command: &Command) {
+        let mut fields = command.consume_args();
+        while let Some((key, value)) = fields.next_key() {
+            let value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
             self.change_nodes(name, |node| {
-                let field = path().fold(node, |parent, segment| &mut parent[segment]);
+                let field = key.split('.').fold(node, |parent, segment| &mut parent[segment]);
                 *field = value.clone();
             });
         }
@@ -75,11 +79,11 @@ impl GateRunner {
 
     fn ask(&mut self, command: &Command) -> ScriptResult<String> {
         let mut args = command.consume_args();
-        let mut count = |name| args.lookup_parse(name).map(Option::unwrap_or_default);
+        let mut count = |name| take_parsed(&mut args, name).map(Option::unwrap_or_default);
         let moved = count("moved")?;
         let returned = count("returned")?;
         let returned_earlier = count("earlier")?;
-        let phase = match args.next_pos().ok_or("no phase")?.value.as_str() {
+        let phase = match args.next_pos().ok_or("no phase")? {
             "begin" => Phase::Begin,
             "before_drain" => Phase::BeforeDrain,
             "draining" => Phase::Draining,
@@ -89,8 +93,8 @@ impl GateRunner {
             "end" => Phase::End,
             other => return Err(format!("unknown phase {other}").into()),
         };
-        let node = args.next_pos().map(|node| node.value.as_str());
-        args.reject_rest()?;
+        let node = args.next_pos();
+        args.reject_next()?;
 
         let moves = StepMoves { moved, returned, returned_earlier, elapsed: Duration::from_secs(10) };
         let status = self.status()?;
@@ -105,8 +109,10 @@ impl GateRunner {
 }
 
 impl goldenscript::Runner for GateRunner {
-    fn run(&mut self, command: &Command) -> ScriptResult<String> {
-        let words: Vec<_> = command.args.iter().filter(|arg| arg.key.is_none()).map(|arg| arg.value.as_str()).collect();
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> ScriptResult<String> {
+        let words = positional_arguments(command);
         match (command.name.as_str(), &words[..]) {
             ("cluster", names) => {
                 *self = Self { nodes: names.iter().map(|name| healthy_voter(name)).collect(), ..Self::default() };
@@ -123,7 +129,7 @@ impl goldenscript::Runner for GateRunner {
             }
             ("restart", [name]) => {
                 self.restart_process(name);
-                self.set(name, &command.args[1..]);
+                self.set(name, command);
                 let status = self.status()?;
                 self.gate()?.record_restart(status.node_by_id(name).ok_or("no such node")?);
             }
@@ -132,7 +138,7 @@ impl goldenscript::Runner for GateRunner {
                 let status = self.status()?;
                 self.gate()?.assume_planned_restarts(&status);
             }
-            ("set", [name]) => self.set(name, &command.args[1..]),
+            ("set", [name]) => self.set(name, command),
             ("problem", [name, kind, options @ ..]) => {
                 let problem =
                     json!({ "kind": kind, "why": format!("{kind} fails"), "admits_nobody": !options.is_empty() });

@@ -11,10 +11,10 @@
 
 use std::{collections::VecDeque, error::Error};
 
-use goldenscript::Command;
+use goldenscript::{Command, Context};
 
 use super::*;
-use crate::script_directory;
+use crate::{script_arguments::take_parsed, script_directory};
 
 const PEER_ID: NodeId = 1;
 const STEPS_PER_REPORT: u32 = 5;
@@ -124,10 +124,12 @@ impl PaceRunner {
 }
 
 impl goldenscript::Runner for PaceRunner {
-    fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
-        let word = args.next_pos().map_or("", |arg| arg.value.as_str());
-        let mut number = |name, default: f64| args.lookup_parse(name).map(|given| given.unwrap_or(default));
+        let word = args.next_pos().unwrap_or_default();
+        let mut number = |name, default: f64| take_parsed(&mut args, name).map(|given| given.unwrap_or(default));
         match command.name.as_str() {
             "drain" => {
                 let remaining_clients = word.parse()?;
@@ -151,7 +153,7 @@ impl goldenscript::Runner for PaceRunner {
             "run" => return self.run_for(word.parse()?),
             _ => return Err(format!("unknown command {command:?}").into()),
         }
-        args.reject_rest()?;
+        args.reject_next()?;
         Ok(String::new())
     }
 }

@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use goldenscript::{Argument, Command};
+use goldenscript::{Command, Context};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -29,6 +29,7 @@ use crate::{
         outcomes::{CauseClass, ClientCause, Outcomes, RECENT_WINDOW, event_cause},
         usual_handshake::HandshakeWatch,
     },
+    script_arguments::{positional_arguments, take_parsed},
     script_directory::run_golden_scripts,
 };
 
@@ -80,12 +81,12 @@ impl VerdictRunner {
         Self { reports: BTreeMap::from([("new", new), ("a", old.clone()), ("b", old)]), ..Self::default() }
     }
 
-    fn set(&mut self, node: &str, fields: &[Argument]) {
+    fn set(&mut self, node: &str, command: &Command) {
         let is_selected = |name: &str| name == node || (node == "old" && name != "new");
         for (_, report) in self.reports.iter_mut().filter(|(name, _)| is_selected(name)) {
-            for Argument { key, value, .. } in fields {
-                let path = key.as_ref().unwrap().split('.');
-                let field = path.fold(&mut *report, |parent, name| &mut parent[name]);
+            let mut fields = command.consume_args();
+            while let Some((key, value)) = fields.next_key() {
+                let field = key.split('.').fold(&mut *report, |parent, name| &mut parent[name]);
                 *field = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
             }
         }
@@ -143,14 +144,16 @@ impl VerdictRunner {
 }
 
 impl goldenscript::Runner for VerdictRunner {
-    fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
-        let words: Vec<_> = command.args.iter().filter(|arg| arg.key.is_none()).map(|arg| arg.value.as_str()).collect();
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
+        let words = positional_arguments(command);
         match (command.name.as_str(), &words[..]) {
             ("deploy", options) => *self = Self::deploy(options != ["unchanged"]),
             ("admit", names) => users(names).iter().for_each(|user| self.admit(user)),
             ("refuse", [cause, names @ ..]) => {
                 let cause = ClientCause::from_label(cause).ok_or("unknown cause")?;
-                let token_kind = command.consume_args().lookup_parse("kind")?.map(Fingerprint);
+                let token_kind = take_parsed(&mut command.consume_args(), "kind")?.map(Fingerprint);
                 users(names).iter().for_each(|user| self.refuse(cause, user, token_kind));
             }
             ("store", names) => users(names).iter().for_each(|user| self.process.evidence.messages.record_served(user)),
@@ -174,7 +177,7 @@ impl goldenscript::Runner for VerdictRunner {
                 (0..count.parse()?).for_each(|_: u64| self.process.handshakes.count_refusal(&property));
                 self.count_refusals(property.cause(), count.parse()?);
             }
-            ("set", [node]) => self.set(node, &command.args[1..]),
+            ("set", [node]) => self.set(node, command),
             ("after", [seconds]) => {
                 if Duration::from_secs(seconds.parse()?) >= RECENT_WINDOW {
                     self.process.recent_clients = Outcomes::default();

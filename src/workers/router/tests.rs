@@ -22,10 +22,10 @@
 
 mod script_node;
 
-use std::{error::Error, mem};
+use std::{error::Error, iter, mem};
 
 use futures_util::FutureExt;
-use goldenscript::Command as ScriptCommand;
+use goldenscript::{Command as ScriptCommand, Context};
 use moim_raft::command::{Command, Namespace, Reply};
 use serde_json::{Map, Value, json};
 
@@ -33,6 +33,7 @@ use self::script_node::ScriptNode;
 use super::*;
 use crate::{
     client::{Transport, Transports},
+    script_arguments::positional_arguments,
     session::pid_hashes,
     workers::{
         frame::{Payload, read_frame},
@@ -81,7 +82,8 @@ fn sid_of(client: &str) -> Sid {
 
 /// Returns a command's named arguments as an object. A value that is not JSON becomes a string.
 fn fields_of(command: &ScriptCommand) -> Value {
-    let named = command.args.iter().filter_map(|arg| Some((arg.key.clone()?, &arg.value)));
+    let mut args = command.consume_args();
+    let named = iter::from_fn(|| args.next_key());
     named.map(|(key, value)| (key, serde_json::from_str(value).unwrap_or_else(|_| json!(value)))).collect()
 }
 
@@ -286,8 +288,10 @@ fn take_if_ready<F: Future + Unpin>(future: &mut Option<F>) -> Option<F::Output>
 }
 
 impl goldenscript::Runner for RouterRunner {
-    fn run(&mut self, command: &ScriptCommand) -> ScriptResult<String> {
-        let args: Vec<_> = command.args.iter().filter(|arg| arg.key.is_none()).map(|arg| arg.value.as_str()).collect();
+    type Command = ScriptCommand;
+
+    fn run(&mut self, command: &ScriptCommand, _: &Context) -> ScriptResult<String> {
+        let args = positional_arguments(command);
         match (command.name.as_str(), &args[..]) {
             (name @ ("link" | "unlink" | "worker" | "propose"), [worker, args @ ..]) => {
                 self.run_worker_command(name, worker.parse()?, args, fields_of(command))?

@@ -29,9 +29,9 @@ const FILES = {
   "tests/clients/b.test.mjs": "",
   ignored: "",
   "rust-tests": `
-     Running unittests src/lib.rs (target/debug/deps/moim-0a1b)
+     Running unittests src/lib.rs (target/debug/build/moim/0a1b/out/moim-0a1b)
 chat::tests::talks: test
-     Running tests/node/main.rs (target/debug/deps/node-2c3d)
+     Running tests/node/main.rs (target/debug/build/moim/2c3d/out/node-2c3d)
 disk::fills: test
 `,
 };

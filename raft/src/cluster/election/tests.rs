@@ -23,11 +23,12 @@ mod simulation;
 
 use std::{error::Error, fmt::Write, time::Duration};
 
-use goldenscript::Command;
+use goldenscript::{Command, Context};
 
 use self::simulation::{Cluster, Link, Node, name};
 use crate::{
-    cluster::leadership::UnfitToLead, raft::NodeId, script_directory::run_golden_scripts, seeded_rng::FaultRng,
+    cluster::leadership::UnfitToLead, raft::NodeId, script_arguments::positional_arguments,
+    script_directory::run_golden_scripts, seeded_rng::FaultRng,
 };
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;
@@ -48,8 +49,10 @@ fn millis(text: &str) -> ScriptResult<Duration> {
 }
 
 impl goldenscript::Runner for Cluster {
-    fn run(&mut self, command: &Command) -> ScriptResult<String> {
-        let words: Vec<_> = command.args.iter().map(|arg| arg.value.as_str()).collect();
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> ScriptResult<String> {
+        let words = positional_arguments(command);
         self.execute(&command.name, &words)
     }
 }

@@ -29,7 +29,7 @@
 
 use std::{io::ErrorKind, time::Duration};
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use tokio::{io::AsyncWriteExt, time::timeout};
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use goldenscript::{Command as Line, Runner};
+use goldenscript::{Command as Line, Context, Runner};
 use moim_raft::{
     command::{Batch, Command, Namespace, NodeInfo, Room, SessionEpoch, Sid, User},
     disk::snapshot::SnapshotReader,
@@ -119,12 +119,16 @@ fn describe_snapshot_name(path: &Path) -> String {
 }
 
 impl Runner for SnapshotScriptRunner {
-    fn run(&mut self, line: &Line) -> ScriptResult<String> {
+    type Command = Line;
+
+    fn run(&mut self, line: &Line, _: &Context) -> ScriptResult<String> {
         let mut args = line.consume_args();
-        let mut number = || -> ScriptResult<usize> { Ok(args.next_pos().ok_or("a number is missing")?.value.parse()?) };
+        let mut number = || -> ScriptResult<usize> { Ok(args.next_pos().ok_or("a number is missing")?.parse()?) };
         Ok(match line.name.as_str() {
             "say" => {
-                line.args.iter().for_each(|text| self.publish_after_joining(&text.value));
+                while let Some(text) = args.next_pos() {
+                    self.publish_after_joining(text);
+                }
                 self.compare_and_describe_states()
             }
             "snapshot" => {

@@ -11,9 +11,9 @@
 
 mod chat;
 
-use std::{collections::BTreeMap, error::Error};
+use std::{collections::BTreeMap, error::Error, iter};
 
-use goldenscript::{ArgumentConsumer, Command as Line, Runner};
+use goldenscript::{ArgumentConsumer, Command as Line, Context, Runner};
 use moim_raft::{
     command::{
         AwayUser, Batch, Command, Generation, Limits, Namespace, NodeInfo, Position, Room, RoomEntry, SessionEpoch,
@@ -64,7 +64,7 @@ struct ScriptArguments<'a>(ArgumentConsumer<'a>);
 
 impl ScriptArguments<'_> {
     fn next(&mut self, what: &str) -> ScriptResult<String> {
-        Ok(self.0.next_pos().ok_or_else(|| format!("{what} is missing"))?.value.clone())
+        Ok(self.0.next_pos().ok_or_else(|| format!("{what} is missing"))?.to_owned())
     }
 
     fn next_number(&mut self, what: &str) -> ScriptResult<u64> {
@@ -88,11 +88,11 @@ impl ScriptArguments<'_> {
     }
 
     fn has_flag(&mut self, name: &str) -> bool {
-        self.0.rest_pos().iter().any(|word| word.value == name)
+        iter::from_fn(|| self.0.next_pos()).any(|word| word == name)
     }
 
     fn named_value(&mut self, key: &str) -> Option<String> {
-        self.0.lookup(key).map(|argument| argument.value.clone())
+        self.0.take_key(key).map(str::to_owned)
     }
 }
 
@@ -417,9 +417,8 @@ fn parse_say(by: SessionEpoch, args: &mut ScriptArguments) -> ScriptResult<Comma
 
 fn parse_limits(args: &mut ScriptArguments) -> ScriptResult<Limits> {
     let mut limits = Limits::default();
-    for argument in args.0.rest_key() {
-        let value = argument.parse()?;
-        let limit = match argument.name() {
+    while let Some((name, value)) = args.0.next_key() {
+        let limit = match name {
             "history_size" => &mut limits.history_size,
             "history_ttl" => &mut limits.history_ttl_ms,
             "mid_window" => &mut limits.mid_window_ms,
@@ -429,13 +428,15 @@ fn parse_limits(args: &mut ScriptArguments) -> ScriptResult<Limits> {
             "presence_limit" => &mut limits.presence_limit,
             other => return Err(format!("{other} is no limit").into()),
         };
-        *limit = value;
+        *limit = value.parse()?;
     }
     Ok(limits)
 }
 
 impl Runner for StateScriptRunner {
-    fn run(&mut self, line: &Line) -> ScriptResult<String> {
+    type Command = Line;
+
+    fn run(&mut self, line: &Line, _: &Context) -> ScriptResult<String> {
         let mut args = ScriptArguments(line.consume_args());
         match line.name.as_str() {
             "start" => {

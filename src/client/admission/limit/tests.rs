@@ -7,10 +7,10 @@
 
 use std::error::Error;
 
-use goldenscript::Command;
+use goldenscript::{Command, Context};
 
 use super::*;
-use crate::script_directory;
+use crate::{script_arguments::take_parsed, script_directory};
 
 #[derive(Default)]
 struct LimitRunner {
@@ -19,17 +19,19 @@ struct LimitRunner {
 }
 
 impl goldenscript::Runner for LimitRunner {
-    fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
         let count = args.next_pos().ok_or("a number is missing")?.parse()?;
         let mut limits = Vec::new();
         match command.name.as_str() {
             "threads" => *self = Self { threads: count, limit: Limit::initial(count) },
             "run" => {
-                let clients = args.lookup_parse("clients")?.unwrap_or(usize::MAX);
-                let base_delay = args.lookup_parse("delay")?.unwrap_or(1.0);
-                let cost = args.lookup_parse("cost")?.unwrap_or(0.0);
-                let wait = Duration::from_millis(args.lookup_parse("wait")?.unwrap_or(0));
+                let clients = take_parsed(&mut args, "clients")?.unwrap_or(usize::MAX);
+                let base_delay = take_parsed(&mut args, "delay")?.unwrap_or(1.0);
+                let cost = take_parsed(&mut args, "cost")?.unwrap_or(0.0);
+                let wait = Duration::from_millis(take_parsed(&mut args, "wait")?.unwrap_or(0));
                 for _ in 0..count {
                     let handshakes = clients.min(self.limit.permits as usize);
                     let delay = Duration::from_millis(1).mul_f64(base_delay + cost * handshakes as f64);
@@ -40,7 +42,7 @@ impl goldenscript::Runner for LimitRunner {
             }
             _ => return Err(format!("unknown command {command:?}").into()),
         }
-        args.reject_rest()?;
+        args.reject_next()?;
         Ok(limits.join(" "))
     }
 }

@@ -7,14 +7,15 @@
 //! | `grow` | the node is no longer alone |
 //! | `predecessor CLUSTER` | the node started from that cluster's data |
 
-use std::error::Error;
+use std::{error::Error, iter};
 
-use goldenscript::Command;
+use goldenscript::{Command, Context};
 
 use super::*;
 use crate::{
     net::{Lane, REFUSAL_HAS_MAJORITY_SUFFIX, RemoteNode, connect::handshake::ListenerAtAddress},
     raft::NodeId,
+    script_arguments::{positional_arguments, take_parsed},
     script_directory::run_golden_scripts,
 };
 
@@ -57,18 +58,18 @@ fn describe(Decision { status, logs_refusals, marks_served_clients, polls_again 
 impl JoinRunner {
     fn poll(&mut self, command: &Command) -> ScriptResult<String> {
         let mut args = command.consume_args();
-        let suffix = if args.lookup_parse("majority")? == Some(true) { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" };
-        let refusal = args.lookup("refused_by").map(|cluster| format!("b is in {}{suffix}", cluster.value));
-        let times = args.lookup_parse("times")?.unwrap_or(1);
-        let listeners = args.rest_pos();
-        args.reject_rest()?;
+        let suffix = if take_parsed(&mut args, "majority")? == Some(true) { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" };
+        let refusal = args.take_key("refused_by").map(|cluster| format!("b is in {cluster}{suffix}"));
+        let times = take_parsed(&mut args, "times")?.unwrap_or(1);
+        let listeners = iter::from_fn(|| args.next_pos()).collect::<Vec<_>>();
+        args.reject_next()?;
         let mut output = String::new();
         for _ in 0..times {
             let own = OwnClusterFacts { is_alone: self.is_alone, predecessors: self.predecessors.clone() };
             let refusals = refusal.iter().cloned().collect();
             let mut sample = Sample { node: OWN_ID, cluster: "own", own, refusals, listeners: Vec::new() };
             if self.history.needs_listeners(&sample) {
-                sample.listeners = listeners.iter().map(|arg| listener(&arg.value)).collect::<ScriptResult<_>>()?;
+                sample.listeners = listeners.iter().copied().map(listener).collect::<ScriptResult<_>>()?;
             }
             let (history, decision) = decide(self.history, &sample);
             self.history = history;
@@ -80,12 +81,14 @@ impl JoinRunner {
 }
 
 impl goldenscript::Runner for JoinRunner {
-    fn run(&mut self, command: &Command) -> ScriptResult<String> {
-        match (command.name.as_str(), &command.args[..]) {
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> ScriptResult<String> {
+        match (command.name.as_str(), &positional_arguments(command)[..]) {
             ("poll", _) => return self.poll(command),
             ("restart", []) => self.history = History::new(self.has_mark),
             ("grow", []) => self.is_alone = false,
-            ("predecessor", [cluster]) => self.predecessors.push(cluster.value.clone()),
+            ("predecessor", [cluster]) => self.predecessors.push(cluster.to_string()),
             _ => return Err(format!("unknown command {command:?}").into()),
         }
         Ok(String::new())
