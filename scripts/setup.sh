@@ -7,7 +7,7 @@
 PROGRAMS='
 cc              | build-essential                             | all
 kill            | procps                                      | commands of the manual
-node            | nodejs npm:node@20.20.2                     | stock clients, lint of JavaScript (Node.js 20.19 or later)
+node            | nodejs npm:node@26.15.1                     | stock clients, lint of JavaScript (Node.js 26 or later)
 npm             | npm                                         | stock clients, lint of JavaScript
 git             | git                                         | lint of shell scripts
 shellcheck      | shellcheck                                  | lint of shell scripts
@@ -44,7 +44,7 @@ export PATH="$TOOLS/node_modules/.bin:$PATH:/usr/sbin:/sbin:$TOOLS/venv/bin"
 # Succeeds if the tests can use a program or a feature of the machine. The variables are those of src/docs/develop/tests.md.
 has() {
   case $1 in
-    node) node -e 'process.exit(process.versions.node.localeCompare("20.19", "en", { numeric: true }) < 0 ? 1 : 0)' ;;
+    node) node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' ;;
     python3) python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' ;;
     haproxy) type -P "${HAPROXY_BIN-haproxy}" ;;
     nginx) type -P "${NGINX_BIN-nginx}" ;;

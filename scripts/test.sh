@@ -132,7 +132,7 @@ programs=${area:+cc node npm $(programs_of_area "$area")}
 [ "$area" != quick ] || MAY_USE_SUDO=0
 install_missing "$programs"
 require_programs cc
-[ "$area" != quick ] || require_programs "node npm" ". The client tests need Node.js 20.19 or later, with npm"
+[ "$area" != quick ] || require_programs "node npm" ". The client tests need Node.js 26 or later, with npm"
 
 case $area in "" | quick) MOIM_BIN= ;; esac
 if [ "$area" = quick ] || [ -n "${MOIM_BIN-}" ]; then

@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 120
     # The tests run as root on Debian. They mount file systems and make network namespaces, and --init reaps their orphans.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev --sysctl net.ipv6.conf.lo.disable_ipv6=0
     steps:
       - uses: actions/checkout@v5
@@ -35,9 +35,7 @@ jobs:
         with:
           path: |
             /usr/local/cargo/registry
-            target/*/.fingerprint
             target/*/build
-            target/*/deps
           key: test-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml') }}
       - run: scripts/build-releases.sh newest
       # The release is saved now, because a job whose tests fail saves no cache at its end.
@@ -65,7 +63,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
       - run: rustup toolchain install
       - uses: actions/cache@v5
         with:

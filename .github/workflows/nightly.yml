@@ -16,7 +16,7 @@ jobs:
   releases:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -41,7 +41,7 @@ jobs:
     timeout-minutes: 180
     # The same container as in ci.yml.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev --sysctl net.ipv6.conf.lo.disable_ipv6=0
     steps:
       - uses: actions/checkout@v5

@@ -15,8 +15,8 @@ jobs:
       matrix:
         # Linux builds in Debian 12, because a program that is built on a newer system needs a newer glibc.
         include:
-          - { runner: ubuntu-24.04, container: "rust:1.95-bookworm" }
-          - { runner: ubuntu-24.04-arm, container: "rust:1.95-bookworm" }
+          - { runner: ubuntu-24.04, container: "rust:1.100-bookworm" }
+          - { runner: ubuntu-24.04-arm, container: "rust:1.100-bookworm" }
           - { runner: macos-15, container: "" }
     runs-on: ${{ matrix.runner }}
     container: ${{ matrix.container }}

@@ -46,7 +46,7 @@ class MoimIoAdapter extends IoAdapter {
     if (this.#io) await stop(this.#io);
   }
 
-  /** @type {IoAdapter["createIOServer"]} */
+  /** @param {number | undefined} port @param {Partial<import("socket.io").ServerOptions>} [options] */
   createIOServer(port, options) {
     if (this.#io) throw new Error("moim: all gateways need the same port and path. Use namespaces to tell them apart");
     const gateways = findGateways(this.#app);
