@@ -105,10 +105,8 @@ fn parse_header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
     if value.is_empty() || value.starts_with(['"', '\'']) {
         return Err(FORM.to_owned());
     }
-    let mut parsed = match HeaderValue::from_str(value) {
-        Ok(parsed) if value.is_ascii() => parsed,
-        _ => return Err("a value may have only printable ASCII characters; look for an invisible one".to_owned()),
-    };
+    let mut parsed = HeaderValue::from_str(value)
+        .map_err(|_| "a value may have only printable ASCII characters; look for an invisible one")?;
     parsed.set_sensitive(true);
     Ok((name, parsed))
 }

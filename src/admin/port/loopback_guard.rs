@@ -65,7 +65,7 @@ mod tests {
     fn header_map(headers: &[(&'static str, &str)]) -> HeaderMap {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
-            map.append(header::HeaderName::from_static(name), header::HeaderValue::from_str(value).expect("a header"));
+            map.append(header::HeaderName::from_static(name), value.as_bytes().try_into().expect("a header"));
         }
         map
     }

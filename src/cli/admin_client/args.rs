@@ -183,7 +183,7 @@ fn read_admin_token_file(file: &Path) -> Result<String, String> {
 fn bearer_header(token: &str) -> Result<HeaderValue, CliError> {
     let value = HeaderValue::from_str(&format!("Bearer {}", user_file::extract_bare_secret(token)));
     let mut value =
-        value.map_err(|_| CliError::Usage("a token cannot contain spaces or control characters".to_owned()))?;
+        value.map_err(|_| CliError::Usage("a token can contain only printable ASCII characters".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }
