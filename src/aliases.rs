@@ -25,7 +25,7 @@ use crate::{
         external::{commit_change::ExternalChangeError, emit::EmitRequest, post_message::ExternalMessage},
         request::{
             app_event::{AppHandlerEvent, SocketEnd},
-            event_queue::ClientEvent,
+            client_event::{ClientEvent, event_bytes},
             read_marks::PendingReadMarks,
         },
         wire::{refusal::ChatRefusal, server_events::room_summary::SummaryEvent},
@@ -414,6 +414,7 @@ impl ExternalMessage<'_> {
 
 #[rustfmt::skip]
 impl AppHandlerEvent {
+    #[doc(hidden)] pub fn bytes(&self) -> usize { event_bytes(&self.data) }
     #[doc(hidden)] pub fn event(self) -> ClientEvent { self.into_client_event() }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! | file | purpose |
 //! | --- | --- |
+//! | `client_event` | the forms of an event in the queue and for the chat |
 //! | `event_queue` | queues a socket's events for the task that processes them |
 //! | `app_event` | dispatches an event to the application's handler, if there is one |
 //! | this file | checks an event against its [`EventKind`] and the user's budget |
@@ -22,6 +23,7 @@ mod ack_writer;
 pub mod app_event;
 mod backend_hooks;
 mod backend_payloads;
+pub(crate) mod client_event;
 mod dispatch;
 pub(crate) mod event_queue;
 mod queries;
@@ -39,7 +41,7 @@ use self::{
     ack_body::AckEchoedFields,
     ack_writer::AckWriter,
     backend_hooks::HookState,
-    event_queue::{ClientEvent, event_name_and_payload},
+    client_event::{ClientEvent, event_name_and_payload},
 };
 use super::{
     Chat,

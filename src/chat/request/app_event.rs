@@ -1,7 +1,7 @@
 //! Dispatches a client's events and its disconnect to the application's middleware and handlers, in order. An event
 //! without a handler goes to the chat.
 
-use std::{borrow::Cow, ops::ControlFlow, sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use socketioxide::{
@@ -11,7 +11,7 @@ use socketioxide::{
 
 use super::{
     EventWorker,
-    event_queue::{ClientEvent, event_name_and_payload},
+    client_event::{ClientEvent, event_name},
 };
 use crate::{
     chat::{
@@ -24,10 +24,9 @@ use crate::{
     },
     limits::log_throttle::LogThrottle,
     socketio::{AckHandle, PeerAdapter, SocketStateSaver},
-    workarounds::event_name_escapes,
 };
 
-/// An event as socketioxide delivers it. The application may or may not have a handler for it.
+/// An event of an application that has handlers, though not necessarily one for this event.
 pub struct AppHandlerEvent {
     pub socket: Arc<Socket<PeerAdapter>>,
     pub data: Value,
@@ -38,16 +37,6 @@ pub struct AppHandlerEvent {
 }
 
 impl AppHandlerEvent {
-    /// The event's size, including attachments.
-    pub fn bytes(&self) -> usize {
-        match &self.data {
-            Value::Str(text, attachments) => {
-                text.len() + attachments.iter().flatten().map(|attachment| attachment.len()).sum::<usize>()
-            }
-            Value::Bytes(bytes) => bytes.len(),
-        }
-    }
-
     pub fn into_client_event(self) -> ClientEvent {
         ClientEvent::new(&self.socket, self.data, self.id)
     }
@@ -55,27 +44,6 @@ impl AppHandlerEvent {
     fn ack_handle(&self) -> AckHandle {
         let unused_data = Value::Str("".into(), None);
         ClientEvent::new(&self.socket, unused_data, self.id).ack
-    }
-
-    pub(super) fn name(&self) -> String {
-        match &self.data {
-            Value::Str(text, _) => {
-                let (name, _) = event_name_and_payload(&event_name_escapes::strip_event_name_mark(text));
-                name
-            }
-            Value::Bytes(_) => String::new(),
-        }
-    }
-}
-
-/// Restores an event name that [`event_name_escapes`] marked because socketioxide cannot parse it.
-fn unmark_event_name(data: Value) -> Value {
-    match data {
-        Value::Str(text, attachments) => match event_name_escapes::strip_event_name_mark(&text) {
-            Cow::Borrowed(_) => Value::Str(text, attachments),
-            Cow::Owned(text) => Value::Str(text.into(), attachments),
-        },
-        bytes => bytes,
     }
 }
 
@@ -100,7 +68,6 @@ fn start_app_event_handlers(
     AppHandlerEvent { socket, data, id, jobs }: AppHandlerEvent,
 ) -> Result<(), ChatRefusal> {
     static BAD_ARGUMENTS_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
-    let data = unmark_event_name(data);
     let mut refusals = Vec::new();
     for handler in handlers {
         match handler(socket.clone(), data.clone(), id) {
@@ -135,7 +102,7 @@ impl EventWorker {
         let (Some(app), Some(transport)) = (self.app.clone(), self.seat.transport()) else {
             return ControlFlow::Continue(());
         };
-        let name = app_event.name();
+        let name = event_name(&app_event.data);
         let handlers = tokio::select! {
             biased;
             () = self.wait_for_token_expiry() => return ControlFlow::Break(()),

@@ -23,7 +23,7 @@ use super::{
     BINARY_DATA_MESSAGE, EventWorker,
     ack_body::AckEchoedFields,
     backend_payloads::{HookRequest, apply_changes},
-    event_queue::ClientEvent,
+    client_event::ClientEvent,
     write_witness::MESSAGE_EVENT,
 };
 use crate::{

@@ -7,13 +7,12 @@
 //! - The client's own `disconnect()` takes effect after everything that the client sent before.
 //! - Application handlers follow the same order (`app_event`).
 
-use std::sync::Arc;
+use std::{ops::ControlFlow, sync::Arc};
 
 use futures_channel::mpsc;
 use futures_util::StreamExt;
-use serde_json::value::RawValue;
 use socketioxide::{
-    handler::{DisconnectHandler, FromMessageParts, MessageHandler, Value},
+    handler::{DisconnectHandler, MessageHandler, Value},
     socket::{DisconnectReason, Socket},
 };
 use tokio::task::coop::cooperative;
@@ -23,71 +22,28 @@ use super::{
     ack_writer::AckWriter,
     app_event::{AppHandlerEvent, SocketEnd},
     backend_hooks::{HookJob, HookState},
+    client_event::{ClientEvent, QueuedEvent, copy_without_name_mark, event_name, event_name_and_payload},
     write_witness::{WriteWitness, Writer},
 };
 use crate::{
     auth::Rights,
     chat::{Chat, app::SocketHandlers, wire::refusal::CONNECTION_CLOSING},
     client::Transport,
-    json,
     limits::outcomes::ClientCause,
     session::seat::{EVENT_QUEUE_BYTES_MAX, Seat},
-    socketio::{AckHandle, PeerAdapter, SocketRef, socket_disconnect},
-    workarounds::event_name_escapes,
+    socketio::{PeerAdapter, SocketRef, socket_disconnect},
 };
 
 /// Per socket. Further events are refused.
 const EVENT_QUEUE_EVENTS_MAX: usize = 16_384;
 
-pub struct ClientEvent {
-    /// `["name", args…]`.
-    pub json: String,
-    pub is_binary: bool,
-    pub ack: AckHandle,
-}
-
-impl ClientEvent {
-    /// `id` is the ack id, if the client requested an ack.
-    pub fn new(socket: &Arc<Socket<PeerAdapter>>, mut data: Value, id: Option<i64>) -> Self {
-        let Ok(ack) = AckHandle::from_message_parts(socket, &mut data, &id);
-        let (json, is_binary) = match data {
-            Value::Str(text, attachments) => {
-                (event_name_escapes::strip_event_name_mark(&text).into_owned(), attachments.is_some())
-            }
-            Value::Bytes(_) => (String::new(), true),
-        };
-        Self { json, is_binary, ack }
-    }
-
-    /// The event's size in the seat's backlog. Never zero, because a backlog of zero bytes means that the seat is idle.
-    fn size(&self) -> usize {
-        self.json.len().max(1)
-    }
-}
-
-/// Returns the name and the first argument of an event, `["name", args…]`. A name that is not a string is converted to
-/// text.
-pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
-    let args: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
-    let name = args.first().map(|name| json::name_from_json(name.get()).unwrap_or_else(|_| name.get().to_owned()));
-    (name.unwrap_or_default(), args.get(1).map(|payload| payload.get()))
-}
-
 /// The data is boxed, because even an idle socket's queue holds memory for one item.
 enum EventQueueItem {
-    Event(Box<QueuedEvent<ClientEvent>>),
-    /// Replaces `Event` if the application has any handlers.
-    AppEvent(Box<QueuedEvent<AppHandlerEvent>>),
+    Event(Box<QueuedEvent>),
     /// The client or a handler called `disconnect()`.
     EndSession,
     /// Always the last item.
     CallDisconnectHandlers(Box<SocketEnd>),
-}
-
-struct QueuedEvent<E> {
-    event: E,
-    /// Set if the event goes to the backend. A graceful shutdown waits until it is dropped.
-    hook_job: Option<HookJob>,
 }
 
 /// Registers a socket's handlers. Call this in the middleware, so that they exist before the client receives its
@@ -144,13 +100,6 @@ async fn run_event_worker(
     mut items: mpsc::UnboundedReceiver<EventQueueItem>,
     transport: Transport,
 ) {
-    let seat = worker.seat.clone();
-    let finish_event = |size| {
-        let is_backlog_empty = seat.end_event(size);
-        if is_backlog_empty {
-            transport.notify_events_handled();
-        }
-    };
     'token_valid: loop {
         let item = tokio::select! {
             // Check the token first, so that a client cannot outlast its expiry by sending continuously.
@@ -162,17 +111,13 @@ async fn run_event_worker(
         match item {
             None => return,
             Some(EventQueueItem::EndSession) => Box::pin(worker.end_session()).await,
-            Some(EventQueueItem::Event(item)) => {
-                let size = item.event.size();
-                worker.hook_state.begin_event(item.hook_job.as_ref());
-                Box::pin(worker.process_event(item.event, None)).await;
-                finish_event(size);
-            }
-            Some(EventQueueItem::AppEvent(item)) => {
-                let size = item.event.bytes();
-                worker.hook_state.begin_event(item.hook_job.as_ref());
-                let flow = Box::pin(worker.dispatch_app_event(item.event)).await;
-                finish_event(size);
+            Some(EventQueueItem::Event(event)) => {
+                let size = event.size();
+                let flow = Box::pin(worker.process_queued_event(*event)).await;
+                let is_backlog_empty = worker.seat.end_event(size);
+                if is_backlog_empty {
+                    transport.notify_events_handled();
+                }
                 let has_token_expired = flow.is_break();
                 if has_token_expired {
                     break 'token_valid;
@@ -188,8 +133,21 @@ async fn run_event_worker(
         match item {
             EventQueueItem::EndSession => worker.chat.sessions.end_session(worker.seat.holder.clone()),
             EventQueueItem::CallDisconnectHandlers(end) => return end.call_disconnect_handlers(),
-            EventQueueItem::Event(_) | EventQueueItem::AppEvent(_) => {}
+            EventQueueItem::Event(_) => {}
         }
+    }
+}
+
+impl EventWorker {
+    /// Returns `Break` if the client's token expired while the event waited for the application.
+    async fn process_queued_event(&mut self, event: QueuedEvent) -> ControlFlow<()> {
+        let QueuedEvent { socket, data, id, handler_jobs, hook_job } = event;
+        self.hook_state.begin_event(hook_job.as_ref());
+        if let Some(jobs) = handler_jobs {
+            return self.dispatch_app_event(AppHandlerEvent { socket, data, id, jobs }).await;
+        }
+        self.process_event(ClientEvent::new(&socket, data, id), None).await;
+        ControlFlow::Continue(())
     }
 }
 
@@ -205,60 +163,32 @@ struct EventQueue {
 impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
         self.chat.metrics.outcomes.count_received_event();
+        let data = copy_without_name_mark(data);
+        let handler_jobs = self.app.as_ref().map(|app| app.begin_job());
+        let hook_job = HookJob::begin(&self.chat, &self.transport, || event_name(&data));
+        let event = QueuedEvent { socket, data, id, handler_jobs, hook_job };
+
         // Once the connection is closing, an ack may never be written. An event that requests an ack is then kept from
         // the application's handlers and backend, so that the client can safely send it again.
-        let is_too_late = || id.is_some() && self.transport.app_work().is_closing();
-        if let Some(app) = &self.app {
-            if is_too_late() {
-                return self.reject_late_event(ClientEvent::new(&socket, data, id));
-            }
-            return self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() });
+        if id.is_some() && event.may_reach_application() && self.transport.app_work().is_closing() {
+            return self.reject_late_event(event.into_client_event());
         }
 
-        let event = ClientEvent::new(&socket, data, id);
-        let event_name = || {
-            let (name, _) = event_name_and_payload(&event.json);
-            name
-        };
-        let hook_job = HookJob::begin(&self.chat, &self.transport, event_name);
-        let goes_to_backend = hook_job.is_some();
-        if goes_to_backend && is_too_late() {
-            drop(hook_job);
-            return self.reject_late_event(event);
+        let size = event.size();
+        let backlog_bytes = self.seat.begin_event(size);
+        // With handlers, `dispatch_app_event` applies the rate limit if the event turns out to be a chat event.
+        let is_admitted = self.has_capacity(backlog_bytes) && (self.app.is_some() || self.transport.admit_event());
+        if !is_admitted {
+            return self.reject_excess_event(event.into_client_event(), size);
         }
-        self.queue_chat_event(event, hook_job);
+        // An error means that the worker exited with its socket, so nobody is waiting for an ack.
+        _ = self.queue.unbounded_send(EventQueueItem::Event(Box::new(event)));
     }
 }
 
 impl EventQueue {
     fn has_capacity(&self, backlog_bytes_with_event: usize) -> bool {
         backlog_bytes_with_event <= EVENT_QUEUE_BYTES_MAX && self.queue.len() < EVENT_QUEUE_EVENTS_MAX
-    }
-
-    fn push(&self, item: EventQueueItem) {
-        // An error means that the worker exited with its socket, so nobody is waiting for an ack.
-        _ = self.queue.unbounded_send(item);
-    }
-
-    fn queue_chat_event(&self, event: ClientEvent, hook_job: Option<HookJob>) {
-        let size = event.size();
-        let backlog_bytes = self.seat.begin_event(size);
-        let is_admitted = self.has_capacity(backlog_bytes) && self.transport.admit_event();
-        if !is_admitted {
-            return self.reject_excess_event(event, size);
-        }
-        self.push(EventQueueItem::Event(Box::new(QueuedEvent { event, hook_job })));
-    }
-
-    /// Skips the rate limit, which `dispatch_app_event` applies if the event turns out to be a chat event.
-    fn queue_app_event(&self, event: AppHandlerEvent) {
-        let size = event.bytes();
-        let hook_job = HookJob::begin(&self.chat, &self.transport, || event.name());
-        let backlog_bytes = self.seat.begin_event(size);
-        if !self.has_capacity(backlog_bytes) {
-            return self.reject_excess_event(event.into_client_event(), size);
-        }
-        self.push(EventQueueItem::AppEvent(Box::new(QueuedEvent { event, hook_job })));
     }
 
     /// Drops an event that arrived while the connection is closing. If earlier events that wait for the backend are

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU32, Ordering::Relaxed},
 };
 
-use moim::{AckSender, Event, Handlers, SocketIo, SocketRef, State};
+use moim::{AckSender, Event, Handlers, SocketIo, SocketRef, State, Verdict};
 use serde_json::{Value, json};
 use socketioxide::{adapter::Adapter, extract::Data, socket::DisconnectReason};
 use tokio::sync::{Semaphore, mpsc};
@@ -119,6 +119,22 @@ async fn a_fallback_handler_gets_the_name_and_the_arguments_of_an_event() {
     connect_namespace(&mut ws, "/any", "").await;
     assert_eq!(emit_with_ack(&mut ws, "/any", json!(["move", 1, "north"])).await, json!(["move", [1, "north"]]));
     assert_eq!(emit_with_ack(&mut ws, "/any", json!(["bare"])).await, json!(["bare", null]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn middleware_reads_and_changes_the_arguments_of_an_event_whose_name_needs_an_escape() {
+    const NAME: &str = r#"say "hi""#;
+    let handlers = Handlers::default()
+        .middleware_with_verdict("/any", async |_: SocketRef, event: Event| {
+            Ok::<_, String>(Verdict::Changed(json!({ "seen": event.args() })))
+        })
+        .event("/any", NAME, async |Data(payload): Data<Value>, ack: AckSender| {
+            ack.send(&payload).expect("connected");
+        });
+    let node = NodeWithAppHandlers::start(handlers).await;
+    let mut ws = node.open_websocket().await;
+    connect_namespace(&mut ws, "/any", "").await;
+    assert_eq!(emit_with_ack(&mut ws, "/any", json!([NAME, 1])).await, json!({ "seen": [1] }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
