@@ -2,11 +2,11 @@
 //!
 //! # A server with your own events
 //!
-//! `moim serve` is a complete server. Your own binary can be one too, with your events alongside the chat's. Add this
-//! line to `Cargo.toml`:
+//! `moim serve` is a complete server. Your own binary can be one too, with your events alongside the chat's. Create
+//! your project beside a clone of moim, and add this line to its `Cargo.toml`:
 //!
 //! ```toml
-//! moim = { git = "URL of this repository", default-features = false }
+//! moim = { path = "../moim", default-features = false }
 //! ```
 //!
 //! ```no_run

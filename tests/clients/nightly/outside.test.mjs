@@ -1,19 +1,18 @@
 // The front page of the library (src/lib.rs), followed outside the checkout: its line for Cargo.toml and its program, word for
-// word, with a git repository as the source. The program uses the documented ports, so this runs only with MOIM_TEST_DEV=1.
+// word, beside a link to this checkout. The program uses the documented ports, so this runs only with MOIM_TEST_DEV=1.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { execFileSync, spawnSync } from "node:child_process";
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { spawnSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { fileURLToPath, pathToFileURL } from "node:url";
+import { fileURLToPath } from "node:url";
 import { Client, closeAll } from "../harness/client.mjs";
 import { spawnGuarded } from "../harness/guard.mjs";
 import { http } from "../harness/http.mjs";
 import { eventually, within } from "../harness/wait.mjs";
 
 const ROOT = join(dirname(fileURLToPath(import.meta.url)), "..", "..", "..");
-const REPOSITORY = join(ROOT, "target", "outside.git");
 test.after(closeAll);
 
 /// The front page's line for Cargo.toml, its program, and the address to which its clients connect.
@@ -24,34 +23,20 @@ function page() {
   return { dependency: block("toml"), program: block("no_run"), url, ns };
 }
 
-/// Makes a repository with the files as they are now, committed or not. The same files give the same commit, which cargo builds
-/// once.
-function commit() {
-  rmSync(REPOSITORY, { recursive: true, force: true });
-  const person = { NAME: "test", EMAIL: "test@localhost", DATE: "2000-01-01T00:00:00Z" };
-  const people = Object.entries(person).flatMap(([key, value]) => [[`GIT_AUTHOR_${key}`, value], [`GIT_COMMITTER_${key}`, value]]);
-  const env = { ...process.env, ...Object.fromEntries(people), GIT_DIR: REPOSITORY, GIT_WORK_TREE: ROOT };
-  const git = (...args) => execFileSync("git", args, { cwd: ROOT, env });
-  git("init", "--quiet");
-  git("add", "--all");
-  git("-c", "commit.gpgsign=false", "commit", "--quiet", "--no-verify", "--message", "The files as they are");
-}
-
 /// Builds a project in `folder` and returns its program. Like any application, it lacks moim's lock file, and gets the
 /// newest dependencies. The profile is that of this repository, so that cargo reuses from `target` those that have not
 /// changed.
 function build(folder, { dependency, program }) {
   const manifest = join(folder, "Cargo.toml");
-  const line = dependency.replace("URL of this repository", pathToFileURL(REPOSITORY).href);
-  writeFileSync(manifest, `[package]\nname = "outside"\nedition = "2024"\n\n[dependencies]\n${line}`);
-  mkdirSync(join(folder, "src"));
+  mkdirSync(join(folder, "src"), { recursive: true });
+  writeFileSync(manifest, `[package]\nname = "outside"\nedition = "2024"\n\n[dependencies]\n${dependency}`);
   writeFileSync(join(folder, "src", "main.rs"), program);
   // -vv makes cargo print the compiler's warnings in dependencies, too.
   const args = ["build", "-vv", "--message-format=json", "--manifest-path", manifest, "--target-dir", join(ROOT, "target")];
   const env = { ...process.env, CARGO_PROFILE_DEV_DEBUG: "line-tables-only" };
   const { status, stdout, stderr } = spawnSync("cargo", args, { cwd: ROOT, env, encoding: "utf8", maxBuffer: 2 ** 28 });
   const messages = stdout.split("\n").filter((text) => text.startsWith("{")).map((text) => JSON.parse(text));
-  const own = messages.filter(({ reason, package_id: id }) => reason === "compiler-message" && /^(git|path)\+/.test(id));
+  const own = messages.filter(({ reason, package_id: id }) => reason === "compiler-message" && /^path\+/.test(id));
   assert.deepEqual(own.map(({ message }) => message.rendered), []);
   assert.equal(status, 0, stderr.slice(-4000));
   return messages.find(({ executable }) => executable).executable;
@@ -62,8 +47,8 @@ test("the library's front page leads to a working server", { skip }, async (t) =
   const { url, ns, ...project } = page();
   const folder = mkdtempSync(join(tmpdir(), "moim-outside-"));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
-  commit();
-  const program = build(folder, project);
+  symlinkSync(ROOT, join(folder, "moim"));
+  const program = build(join(folder, "outside"), project);
 
   const env = Object.fromEntries(Object.entries(process.env).filter(([key]) => !key.startsWith("MOIM_")));
   const logFile = join(folder, "log");
