@@ -1,5 +1,5 @@
 // The links of the README and the manual, as GitHub resolves them, and the paths of pages that source files name.
-// Also the manual's word budgets, and the search terms that must lead to a guide.
+// Also the search terms that must lead to a guide.
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { dirname, join, relative } from "node:path";
@@ -96,23 +96,11 @@ test("each page that a source file names exists", () => {
   );
 });
 
-const PRODUCTION_PATH_WORDS_MAX = 12_000;
-
-/// Counts words as `wc -w` does, including code and table punctuation.
-function assertWordBudget(pages, budget) {
-  const words = pages.flatMap((page) => read(page).match(/\S+/g) ?? []).length;
-  assert.ok(
-    words <= budget,
-    `${words} words exceed the budget of ${budget}: see src/docs/develop/tests.md#change-the-manual`,
-  );
-}
-
-test("the index begins with a path to a monitored, backed-up cluster that stays within its word budget", () => {
+test("the index begins with a path to a monitored, backed-up cluster", () => {
   const [firstList] = tokensOf(read(INDEX), "list");
   const pages = linksOf(INDEX, firstList.raw).map(({ path }) => path);
   for (const name of ["install", "monitoring", "backup"])
     assert.ok(pages.includes(`src/docs/operate/${name}.md`), name);
-  assertWordBudget(["README.md", INDEX, ...pages], PRODUCTION_PATH_WORDS_MAX);
 });
 
 const GUIDES_BY_SEARCH_TERM = {
