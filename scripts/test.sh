@@ -2,33 +2,27 @@
 # Runs the tests. A step that fails does not keep the others from running. What takes hours, or is left to chance, is in
 # scripts/nightly.sh.
 #
-#   scripts/test.sh         style, the Rust tests, then stock Socket.IO clients, all with one lightly optimised build
+#   scripts/test.sh         the lints, the Rust tests and stock Socket.IO clients in parallel, with one lightly optimised build
 #   scripts/test.sh quick   three nodes, a rolling restart under stock clients and admin HTTP, with a debug build and without root
-#   scripts/test.sh AREA    the Rust and client tests of one area
+#   scripts/test.sh AREA    the Rust and client tests of one area, with an incremental debug build
 #
 # On Debian and Ubuntu it first installs the programs that the tests need (scripts/setup.sh). On a terminal, it asks before it
 # uses sudo. Tests whose program is still missing are skipped, and listed at the end.
 #
-#   MOIM_TEST_INSTALL=0     installs no program
-#   MOIM_TEST_NO_SKIPS=1    makes a missing program or a skipped test a failure, unless it needs a release that was not built
-#   MOIM_BIN=FILE           gives the client tests of an area this program, and its Rust tests a debug build
+#   MOIM_TEST_INSTALL=0        installs no program
+#   MOIM_TEST_NO_SKIPS=1       makes a missing program or a skipped test a failure, unless it needs a release that was not built
+#   MOIM_TEST_PROFILE=checked  tests an area with the build of the full run
+#   MOIM_BIN=FILE              gives the client tests of an area this program
+#   MOIM_TEST_CONCURRENCY=N    runs N client test files at once, instead of a number that suits the cores and memory
+#   RUST_TEST_THREADS=N        runs N Rust tests at once, instead of two per core
 set -uo pipefail
 [[ ${MOIM_BIN:-/} = /* ]] || MOIM_BIN=$PWD/$MOIM_BIN
 cd "$(dirname "$0")/.." || exit 1
 source scripts/setup.sh
 source scripts/areas.sh
+source scripts/steps.sh
 
 refuse() { echo "test.sh: $*" >&2; exit 2; }
-
-failed=()
-# Runs a command, prints how long it took, and remembers it if it fails.
-step() {
-  local begun=$SECONDS status=0
-  echo "== $*"
-  "$@" || { status=1; failed+=("$*"); echo "== FAILED: $*"; }
-  echo "== $((SECONDS - begun)) s"
-  return "$status"
-}
 
 # Ends the run if one of the programs in $1 is missing. $2 is appended to the error.
 require_programs() {
@@ -37,25 +31,33 @@ require_programs() {
   [ -z "$missing" ] || refuse "missing: $missing${2-}"
 }
 
-check_style() {
-  step cargo fmt --all --check
-  if has git && has shellcheck; then step scripts/lint.sh shell; fi
-  if has node && has npm; then step scripts/lint.sh javascript; fi
-  step cargo clippy --all-targets --locked --profile "$profile" -- -D warnings
-  # Applications use the library without the commands.
-  step cargo check --lib --no-default-features --locked --profile "$profile"
+# Lints have a low priority, because tests have timeouts and lints do not.
+lint() { buffered_step nice "$@"; }
+
+# The lints that compile nothing, and so can run beside the build.
+check_sources() {
+  lint cargo fmt --all --check
+  if has git && has shellcheck; then lint scripts/lint.sh shell; fi
+  if has node && has npm; then lint scripts/lint.sh javascript; fi
   if has cargo-deny; then
     local deny=(cargo deny --locked --config .ci/deny.toml)
-    step "${deny[@]}" check licenses bans sources
+    lint "${deny[@]}" check licenses bans sources
     # The database of advisories is on another server than the crates, which not every machine can reach.
     if timeout 60 "${deny[@]}" fetch db >/dev/null 2>&1; then
-      step "${deny[@]}" --offline check advisories
+      lint "${deny[@]}" --offline check advisories
     else
       echo "== advisories are not checked: their database cannot be reached"
     fi
   fi
-  step scripts/api.sh check --profile "$profile"
-  RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked --profile "$profile"
+}
+
+check_crates() {
+  unset RUSTC_WORKSPACE_WRAPPER
+  lint cargo clippy --all-targets --locked --profile "$profile" -- -D warnings
+  # Applications use the library without the commands.
+  lint cargo check --lib --no-default-features --locked --profile "$profile"
+  lint scripts/api.sh check --profile "$profile"
+  RUSTDOCFLAGS="-D warnings" lint cargo doc --no-deps --document-private-items --locked --profile "$profile"
 }
 
 find_tests() { list_tests "$profile" | select_tests "$area" >"$work/tests" && list_ignored_tests "$profile" >"$work/ignored"; }
@@ -90,7 +92,26 @@ rust_tests() {
 client_tests() {
   echo "== with $MOIM_BIN"
   MOIM_BIN=$MOIM_BIN MOIM_TEST_EXAMPLES=$built/examples MOIM_TEST_FILES=$(tests_of clients | sed 's/$/.test.mjs/') \
-    npm test --prefix tests/clients | tee "$work/clients"
+    npm test --prefix tests/clients 2>&1 | tee "$work/clients"
+}
+
+# Cargo locks the build directory, so its commands run one after another.
+run_cargo_steps() {
+  local program
+  for program in $(cut -d/ -f1 "$work/tests" | uniq | grep -vx clients); do buffered_step rust_tests "$program"; done
+  [ -n "$area" ] || check_crates
+}
+
+run_client_tests() {
+  if has node && has npm && [ -n "$(tests_of clients)" ]; then step client_tests; fi
+}
+
+build_and_test() {
+  [ "$profile" = dev ] || export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/rustc-wrapper.sh
+  # This also builds the program and the examples, which client tests use.
+  step cargo test --no-run --locked --profile "$profile" || return
+  step find_tests
+  in_parallel run_cargo_steps run_client_tests
 }
 
 # Node.js reports a skipped test as "﹣ name (time) # reason". Tests with the same reason are counted together.
@@ -106,11 +127,13 @@ report() {
     [[ $skipped != *"needs release"* ]] ||
       echo "== to include the upgrades from releases, run scripts/build-releases.sh once (add \"newest\" for only the last release)"
     # Released binaries may be missing, because building all of them takes longer than the tests.
-    if [ "${MOIM_TEST_NO_SKIPS-}" = 1 ] && grep -qv "needs release" <<<"$skipped"; then failed+=("MOIM_TEST_NO_SKIPS allows no skips"); fi
+    if [ "${MOIM_TEST_NO_SKIPS-}" = 1 ] && grep -qv "needs release" <<<"$skipped"; then
+      echo "MOIM_TEST_NO_SKIPS allows no skips" >>"$work/failed"
+    fi
   fi
-  if [ ${#failed[@]} -gt 0 ]; then
-    echo "== ${#failed[@]} steps failed:"
-    printf '   %s\n' "${failed[@]}"
+  if [ -s "$work/failed" ]; then
+    echo "== $(grep -c . "$work/failed") steps failed:"
+    sed 's/^/   /' "$work/failed"
     exit 1
   fi
   echo "== all passed${skipped:+, except for what was skipped}"
@@ -119,13 +142,19 @@ report() {
 area=${*-}
 case $area in -h | --help) sed -n '/^set /q; 2,$s/^# \{0,1\}//p' scripts/test.sh; echo $'\nAreas:'; describe_areas; exit 0 ;; esac
 [ $# = 0 ] || is_area "$area" || refuse "there is no area \"$area\". Name one of these:"$'\n'"$(describe_areas)"
+case $area in
+  "") profile=checked MOIM_BIN= ;;
+  quick) profile=dev MOIM_BIN= ;;
+  *) profile=${MOIM_TEST_PROFILE:-dev} ;;
+esac
+[[ $profile =~ ^(dev|checked)$ ]] || refuse "MOIM_TEST_PROFILE must be dev or checked, not \"$profile\""
 has cargo || refuse "missing: cargo, which comes from https://rustup.rs"
 target=${CARGO_TARGET_DIR:-target}
 [[ $target = /* ]] || target=$PWD/$target
 work=$(mktemp -d) || exit 1
 : >"$work/clients"
 : >"$work/skips"
-trap 'rm -rf "$work"' EXIT
+trap 'print_unfinished_steps; rm -rf "$work"' EXIT
 
 # The programs that this run needs. An empty list stands for all.
 programs=${area:+cc node npm $(programs_of_area "$area")}
@@ -134,22 +163,12 @@ install_missing "$programs"
 require_programs cc
 [ "$area" != quick ] || require_programs "node npm" ". The client tests need Node.js 26 or later, with npm"
 
-case $area in "" | quick) MOIM_BIN= ;; esac
-if [ "$area" = quick ] || [ -n "${MOIM_BIN-}" ]; then
-  profile=dev
-  built=$target/debug
-else
-  profile=checked
-  built=$target/checked
-fi
+built=$target/${profile/dev/debug}
 MOIM_BIN=${MOIM_BIN:-$built/moim}
-if has node && has npm; then step install_npm_packages; fi
-[ -n "$area" ] || check_style
+# Tests mostly wait for elections and timeouts, so more of them run at once than there are cores.
+cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * cores))}
 
-[ "$profile" = dev ] || export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/rustc-wrapper.sh
-# This also builds the program and the examples, which client tests use.
-step cargo test --no-run --locked --profile "$profile" || report
-step find_tests
-for program in $(cut -d/ -f1 "$work/tests" | uniq | grep -vx clients); do step rust_tests "$program"; done
-if has node && has npm && [ -n "$(tests_of clients)" ]; then step client_tests; fi
+if has node && has npm; then step install_npm_packages; fi
+if [ -n "$area" ]; then build_and_test; else in_parallel check_sources build_and_test; fi
 report

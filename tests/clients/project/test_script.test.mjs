@@ -7,17 +7,18 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSyn
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { findProgram, skipWithout } from "../harness/installed.mjs";
+import { PATIENCE } from "../harness/wait.mjs";
 
 const script = (name) => readFileSync(new URL(`../../../scripts/${name}`, import.meta.url), "utf8");
 const PROGRAMS = script("setup.sh").match(/^\S+(?= +\| )/gm);
-const UTILITIES = "awk bash cat cp cut dirname echo env find grep mktemp rm rmdir sed sort tee true uniq xargs".split(
-  " ",
-);
+const UTILITIES =
+  "awk bash cat cp cut dirname echo env find grep mkfifo mktemp nice rm rmdir sed sort tee true uniq xargs".split(" ");
 const STUBS = {
   ...Object.fromEntries([...PROGRAMS, "cargo", "apt-get", "initdb", "umount"].map((name) => [name, ""])),
   cargo: 'case "$*" in *--list) cat rust-tests ;; *--ignored | *pretty*) cat ignored ;; esac',
   npm: `[ "$1" != test ] || echo clients $MOIM_TEST_FILES with "\${MOIM_BIN#$PWD/}" >>calls`,
   id: "echo 0",
+  nproc: "echo 2",
   sudo: '"$@"',
   timeout: 'shift; "$@"',
   "apt-cache": 'echo "  Candidate: 1.0"',
@@ -52,8 +53,7 @@ function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = 
       if (!without.includes(name)) stub(`bin/${name}`, code);
     write("calls", "");
     write("os-release", system);
-    write("scripts/test.sh", script("test.sh"));
-    write("scripts/areas.sh", script("areas.sh"));
+    for (const name of ["test.sh", "areas.sh", "steps.sh"]) write(`scripts/${name}`, script(name));
     write(
       "scripts/setup.sh",
       script("setup.sh").replace("/etc/os-release", "os-release").replace("/usr/sbin:/sbin", "$PWD/sbin"),
@@ -64,7 +64,9 @@ function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = 
     stub("scripts/apt-install.sh", 'for package; do cp scripts/lint.sh "sbin/$package"; done');
     const options = { env: { PATH: join(root, "bin"), POSTGRES_BIN: "bin", ...env }, input: typed, encoding: "utf8" };
     const command = [join(root, "scripts/test.sh"), ...args];
-    const [program, ...words] = typed ? [findProgram("script"), "-qec", command.join(" "), "/dev/null"] : command;
+    const onTerminal = [findProgram("script"), "-qec", command.join(" "), "/dev/null"];
+    // This gives the run its own process group, and ends all of it if it hangs.
+    const [program, ...words] = typed ? onTerminal : [findProgram("timeout"), `${PATIENCE / 1000}`, ...command];
     const { status, stdout, stderr } = spawnSync(program, words, options);
     return { status, output: stdout + stderr, calls: readFileSync(join(root, "calls"), "utf8") };
   } finally {
@@ -159,12 +161,16 @@ test("a failed client test fails the run", () => {
   assert.equal(run({ stubs: { npm: '[ "$1" != test ]' } }).status, 1);
 });
 
-const testsIn = (calls) => calls.match(/(?<=--include-ignored --exact ).*|--doc$|^clients .*/gm);
+/// The Rust tests, and then the client tests, which run beside them.
+const testsIn = (calls) => [
+  ...calls.match(/(?<=--include-ignored --exact ).*|--doc$/gm),
+  ...calls.match(/^clients .*/gm),
+];
 
 test("an area runs its own Rust and client tests, and no argument runs all", () => {
   assert.deepEqual(testsIn(run({ args: ["store"] }).calls), [
     "disk::fills",
-    "clients b.test.mjs with target/checked/moim",
+    "clients b.test.mjs with target/debug/moim",
   ]);
   assert.deepEqual(testsIn(run({}).calls), [
     "chat::tests::talks",
@@ -172,6 +178,71 @@ test("an area runs its own Rust and client tests, and no argument runs all", () 
     "--doc",
     "clients a.test.mjs b.test.mjs with target/checked/moim",
   ]);
+});
+
+test("an area uses the debug build, unless MOIM_TEST_PROFILE or MOIM_BIN names another", () => {
+  for (const [env, profile, binary] of [
+    [{}, "dev", "target/debug/moim"],
+    [{ MOIM_TEST_PROFILE: "checked" }, "checked", "target/checked/moim"],
+    [{ MOIM_BIN: "/bin/other" }, "dev", "/bin/other"],
+  ]) {
+    const { calls } = run({ args: ["store"], env });
+    assert.deepEqual([...new Set(calls.match(/(?<=--profile )\S+/g))], [profile]);
+    assert.equal(testsIn(calls).at(-1), `clients b.test.mjs with ${binary}`);
+  }
+  const { status, output } = run({ args: ["store"], env: { MOIM_TEST_PROFILE: "release" } });
+  assert.deepEqual([status, output], [2, 'test.sh: MOIM_TEST_PROFILE must be dev or checked, not "release"\n']);
+});
+
+/// Stubs in which `code` runs when cargo's arguments match `pattern`.
+const whenCargo = (pattern, code) => ({ cargo: `${STUBS.cargo}; case "$*" in ${pattern}) ${code} ;; esac` });
+
+test("the client tests run at the same time as the Rust tests, and as the lints", () => {
+  for (const pattern of ["*disk::fills", "clippy*", "fmt*"]) {
+    // Each end of the pipe blocks until the other is open.
+    const npm = "case $1 in ci) mkfifo pipe ;; test) cat pipe ;; esac";
+    const { status, output } = run({ stubs: { npm, ...whenCargo(pattern, "echo both are running >pipe") } });
+    assert.equal(status, 0, output);
+    assert.match(output, /^both are running$/m);
+  }
+});
+
+test("each lint fails the run, and the tests still run", () => {
+  for (const lint of ["fmt", "clippy", "check", "doc", "deny"]) {
+    const { status, output, calls } = run({ stubs: whenCargo(`${lint}*`, "echo a finding; exit 1") });
+    assert.equal(status, 1, output);
+    assert.match(output, new RegExp(`a finding\n.*steps failed:\n +nice cargo ${lint} `, "s"));
+    assert.equal(testsIn(calls).length, 4);
+  }
+});
+
+test("a failed build fails the run without running a test", () => {
+  const { status, output, calls } = run({ stubs: whenCargo("*--no-run*", "exit 1") });
+  assert.equal(status, 1);
+  assert.match(output, /1 steps failed:\n +cargo test --no-run/);
+  assert.doesNotMatch(calls, /--exact|^npm test/m);
+});
+
+test("a killed subshell fails the run, and its output is printed", () => {
+  const { status, output } = run({ stubs: whenCargo("*disk::fills", "echo last words; kill -9 $PPID") });
+  assert.equal(status, 1, output);
+  assert.match(output, /^last words$/m);
+});
+
+test("Ctrl-C ends the parallel steps too", () => {
+  // A shell cannot trap a signal that was ignored when it started.
+  const interrupt = 'trap "echo interrupted >>calls; exit 1" INT; kill -INT 0';
+  for (const stubs of [whenCargo("*disk::fills", interrupt), { npm: `[ "$1" != test ] || { ${interrupt}; }` }]) {
+    const { status, output, calls } = run({ stubs, args: ["store"] });
+    assert.notEqual(status, 0, output);
+    assert.match(calls, /^interrupted$/m);
+  }
+});
+
+test("the number of Rust test threads follows the cores, unless it is set", () => {
+  const stubs = { nproc: "echo 16", ...whenCargo("*disk::fills", 'echo "$RUST_TEST_THREADS threads"') };
+  assert.match(run({ stubs }).output, /^32 threads$/m);
+  assert.match(run({ stubs, env: { RUST_TEST_THREADS: "3" } }).output, /^3 threads$/m);
 });
 
 test("a client test belongs to the area that its directory names", () => {
@@ -182,7 +253,7 @@ test("a client test belongs to the area that its directory names", () => {
   ]) {
     const { status, output, calls } = run({ args: [area], files });
     assert.equal(status, 0, output);
-    assert.equal(testsIn(calls).at(-1), `clients ${tests} with target/checked/moim`);
+    assert.equal(testsIn(calls).at(-1), `clients ${tests} with target/debug/moim`);
   }
 });
 
@@ -244,7 +315,7 @@ test("a test without an area and a pattern without a test fail each kind of run"
 });
 
 test("a failed Rust test fails the run, and the client tests still run", () => {
-  const { status, calls } = run({ stubs: { cargo: `${STUBS.cargo}; case "$*" in *disk::fills) exit 1 ;; esac` } });
+  const { status, calls } = run({ stubs: whenCargo("*disk::fills", "exit 1") });
   assert.equal(status, 1);
   assert.match(calls, /^npm test/m);
 });
