@@ -310,9 +310,9 @@ test(
       env: { MOIM_NODES: `https://127.0.0.1:${node.admin}`, MOIM_ADMIN_CA: authority.cert },
     });
     const client = await app.connect();
-    client.socket.emit("do", "exit");
-    assert.deepEqual(await client.received("goodbye"), [old.name]);
+    client.socket.emit("do", "exit between writes");
     await old.exited(7);
     assert.doesNotMatch(old.log(), /moim: /);
+    assert.deepEqual(await client.received("goodbye"), [old.name]);
   }),
 );

@@ -7,8 +7,10 @@
 //   lacks         "promiseHooks", "asyncHooks" or "emit", to resemble another runtime
 import asyncHooks from "node:async_hooks";
 import cluster from "node:cluster";
+import { subscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import v8 from "node:v8";
 import { Server } from "socket.io";
 
@@ -44,6 +46,9 @@ const listen = () =>
     ? fastify.listen({ port: config.port, host: "127.0.0.1" })
     : once(server.listen(config.port, "127.0.0.1"), "listening");
 
+const links = [];
+subscribe("net.client.socket", ({ socket }) => links.push(socket));
+
 function end() {
   console.log("order ended");
   io.emit("goodbye", config.name);
@@ -64,6 +69,13 @@ const ACTIONS = {
     end();
   },
   exit: end,
+  // TLS writes nothing while an earlier write is pending. This makes one, as a heartbeat can at any time, and waits for its end.
+  "exit between writes": async () => {
+    io.to("nobody").emit("earlier");
+    do await nextTurn();
+    while (links.some((link) => link.writableLength > 0));
+    end();
+  },
   "exit and emit": () => process.on("exit", () => io.emit("goodbye", config.name)).exit(7),
   flood: () => {
     for (let nth = 0; nth < 64; nth++) io.to("nobody").emit("large", "x".repeat(1 << 20));
