@@ -60,7 +60,7 @@ use super::{
     raft_handle::{RaftHandle, map_write_error},
 };
 use crate::{
-    command::{Command, NodeId},
+    command::{Availability, Command, NodeId},
     error::{Error, Result},
     level,
     machine::Replica,
@@ -378,6 +378,13 @@ impl MembershipManager {
             let status_of = |(id, peer): (NodeId, Peer)| {
                 let is_me = id == self.node;
                 let liveness = liveness_of(id);
+                let availability = match availabilities.get(&id).copied() {
+                    // The leader may notice a divergence before the spare has withdrawn its offer.
+                    Some(Availability::Spare) if self.leadership.divergence.has_node_diverged(id) => {
+                        Some(Availability::Unfit)
+                    }
+                    declared => declared,
+                };
                 let status = MemberStatus {
                     name: peer.name,
                     lag: if is_me { Some(0) } else { lags.get(&id).copied() },
@@ -387,7 +394,7 @@ impl MembershipManager {
                     down_for: tracker.down.held_for(&id, now),
                     unreachable_for: tracker.unreachable.held_for(&id, now),
                     started: state.node(id).is_some_and(|node| node.live),
-                    availability: availabilities.get(&id).copied(),
+                    availability,
                 };
                 (id, status)
             };
