@@ -31,33 +31,26 @@ require_programs() {
   [ -z "$missing" ] || refuse "missing: $missing${2-}"
 }
 
-# Lints have a low priority, because tests have timeouts and lints do not.
-lint() { buffered_step nice "$@"; }
-
-# The lints that compile nothing, and so can run beside the build.
-check_sources() {
-  lint cargo fmt --all --check
-  if has git && has shellcheck; then lint scripts/lint.sh shell; fi
-  if has node && has npm; then lint scripts/lint.sh javascript; fi
+# These use the dev profile. Cargo locks one directory for each profile, so they can run beside the build of the tests.
+check_style() {
+  buffered_step cargo fmt --all --check
+  if has git && has shellcheck; then buffered_step scripts/lint.sh shell; fi
+  if has node && has npm; then buffered_step scripts/lint.sh javascript; fi
+  buffered_step cargo clippy --all-targets --locked -- -D warnings
+  # Applications use the library without the commands.
+  buffered_step cargo check --lib --no-default-features --locked
   if has cargo-deny; then
     local deny=(cargo deny --locked --config .ci/deny.toml)
-    lint "${deny[@]}" check licenses bans sources
+    buffered_step "${deny[@]}" check licenses bans sources
     # The database of advisories is on another server than the crates, which not every machine can reach.
     if timeout 60 "${deny[@]}" fetch db >/dev/null 2>&1; then
-      lint "${deny[@]}" --offline check advisories
+      buffered_step "${deny[@]}" --offline check advisories
     else
       echo "== advisories are not checked: their database cannot be reached"
     fi
   fi
-}
-
-check_crates() {
-  unset RUSTC_WORKSPACE_WRAPPER
-  lint cargo clippy --all-targets --locked --profile "$profile" -- -D warnings
-  # Applications use the library without the commands.
-  lint cargo check --lib --no-default-features --locked --profile "$profile"
-  lint scripts/api.sh check --profile "$profile"
-  RUSTDOCFLAGS="-D warnings" lint cargo doc --no-deps --document-private-items --locked --profile "$profile"
+  buffered_step scripts/api.sh check
+  RUSTDOCFLAGS="-D warnings" buffered_step cargo doc --no-deps --document-private-items --locked
 }
 
 find_tests() { list_tests "$profile" | select_tests "$area" >"$work/tests" && list_ignored_tests "$profile" >"$work/ignored"; }
@@ -95,11 +88,9 @@ client_tests() {
     npm test --prefix tests/clients 2>&1 | tee "$work/clients"
 }
 
-# Cargo locks the build directory, so its commands run one after another.
-run_cargo_steps() {
+run_rust_tests() {
   local program
   for program in $(cut -d/ -f1 "$work/tests" | uniq | grep -vx clients); do buffered_step rust_tests "$program"; done
-  [ -n "$area" ] || check_crates
 }
 
 run_client_tests() {
@@ -111,7 +102,7 @@ build_and_test() {
   # This also builds the program and the examples, which client tests use.
   step cargo test --no-run --locked --profile "$profile" || return
   step find_tests
-  in_parallel run_cargo_steps run_client_tests
+  in_parallel run_rust_tests run_client_tests
 }
 
 # Node.js reports a skipped test as "﹣ name (time) # reason". Tests with the same reason are counted together.
@@ -170,5 +161,5 @@ cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * cores))}
 
 if has node && has npm; then step install_npm_packages; fi
-if [ -n "$area" ]; then build_and_test; else in_parallel check_sources build_and_test; fi
+if [ -n "$area" ]; then build_and_test; else in_parallel check_style build_and_test; fi
 report

@@ -12,7 +12,7 @@ import { PATIENCE } from "../harness/wait.mjs";
 const script = (name) => readFileSync(new URL(`../../../scripts/${name}`, import.meta.url), "utf8");
 const PROGRAMS = script("setup.sh").match(/^\S+(?= +\| )/gm);
 const UTILITIES =
-  "awk bash cat cp cut dirname echo env find grep mkfifo mktemp nice rm rmdir sed sort tee true uniq xargs".split(" ");
+  "awk bash cat cp cut dirname echo env find grep mkfifo mktemp rm rmdir sed sort tee true uniq xargs".split(" ");
 const STUBS = {
   ...Object.fromEntries([...PROGRAMS, "cargo", "apt-get", "initdb", "umount"].map((name) => [name, ""])),
   cargo: 'case "$*" in *--list) cat rust-tests ;; *--ignored | *pretty*) cat ignored ;; esac',
@@ -211,7 +211,7 @@ test("each lint fails the run, and the tests still run", () => {
   for (const lint of ["fmt", "clippy", "check", "doc", "deny"]) {
     const { status, output, calls } = run({ stubs: whenCargo(`${lint}*`, "echo a finding; exit 1") });
     assert.equal(status, 1, output);
-    assert.match(output, new RegExp(`a finding\n.*steps failed:\n +nice cargo ${lint} `, "s"));
+    assert.match(output, new RegExp(`a finding\n.*steps failed:\n +cargo ${lint} `, "s"));
     assert.equal(testsIn(calls).length, 4);
   }
 });
