@@ -13,7 +13,7 @@
 #   MOIM_TEST_NO_SKIPS=1       makes a missing program or a skipped test a failure, unless it needs a release that was not built
 #   MOIM_TEST_PROFILE=checked  tests an area with the build of the full run
 #   MOIM_BIN=FILE              gives the client tests of an area this program
-#   MOIM_TEST_CONCURRENCY=N    runs N client test files at once, instead of a number that suits the cores and memory
+#   MOIM_TEST_CONCURRENCY=N    runs N client test files at once, instead of as many as keep the cores busy
 #   RUST_TEST_THREADS=N        runs N Rust tests at once, instead of two per core
 set -uo pipefail
 [[ ${MOIM_BIN:-/} = /* ]] || MOIM_BIN=$PWD/$MOIM_BIN

@@ -1,7 +1,14 @@
-// Decides how many test files run at once, and in which order.
+// Decides in which order the test files start, and when.
+//
+// Some files mostly wait for elections and timeouts, while others keep a core busy, so no fixed concurrency suits all. Too few files
+// leave the cores idle, and too many lose a fifth of their CPU time to context switches. A further file therefore starts only while
+// cores are idle, which also leaves CPU time for the Rust tests and the lints.
 
-/// A file spends most of its time waiting for elections and timeouts, so it takes several to keep a core busy.
-const FILES_PER_CORE = 3;
+/// How often the idle time is measured. A shorter period would mistake a brief pause for spare capacity.
+export const SAMPLE_INTERVAL_MS = 1000;
+const IDLE_CORES_MIN = 0.2;
+/// This also bounds the load in a container, which sees the idle cores of its whole host.
+const FILES_PER_CORE_MAX = 3;
 /// Enough for a few nodes, their clients and a browser.
 const BYTES_PER_FILE = 2 ** 30;
 /// Each file needs at least one of the 69 port blocks of `ports.mjs`, and some need more.
@@ -37,8 +44,16 @@ export const LONG_FILES = [
   "workers/peers.test.mjs",
 ];
 
-export function concurrencyFor({ cores, memoryBytes }) {
-  return Math.max(1, Math.min(cores * FILES_PER_CORE, Math.floor(memoryBytes / BYTES_PER_FILE), FILES_MAX));
+/// The range within which the number of running files follows the load.
+export function concurrencyRange({ cores, memoryBytes }) {
+  const max = Math.max(1, Math.min(cores * FILES_PER_CORE_MAX, Math.floor(memoryBytes / BYTES_PER_FILE), FILES_MAX));
+  return { min: Math.min(cores, max), max };
+}
+
+/// The number of files to start now, given the average number of cores that were idle in the last sample.
+export function filesToStart({ min, max }, { running, idleCores }) {
+  const wanted = running + (idleCores >= IDLE_CORES_MIN ? Math.ceil(idleCores) : 0);
+  return Math.min(Math.max(wanted, min), max) - running;
 }
 
 export function longestFirst(files) {

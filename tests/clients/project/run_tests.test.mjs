@@ -5,7 +5,7 @@ import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, mkdtempDisposableSync, readFileSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { LONG_FILES, concurrencyFor } from "../harness/schedule.mjs";
+import { LONG_FILES, concurrencyRange, filesToStart } from "../harness/schedule.mjs";
 import { PATIENCE } from "../harness/wait.mjs";
 
 const CLIENTS = join(import.meta.dirname, "..");
@@ -19,9 +19,10 @@ function run(bodies, env = {}) {
   for (const [file, body] of Object.entries(bodies)) {
     mkdirSync(dirname(join(folder.path, file)), { recursive: true });
     const source = `import test from "node:test";
-      import { appendFileSync } from "node:fs";
+      import { appendFileSync, existsSync } from "node:fs";
+      import { setTimeout as sleep } from "node:timers/promises";
       appendFileSync("started", "${file} ");
-      test("a test", (t) => { ${body} });`;
+      test("a test", async (t) => { ${body} });`;
     writeFileSync(join(folder.path, file), source);
   }
   const { status, stdout, stderr } = spawnSync(process.execPath, [join(CLIENTS, "run_tests.mjs")], {
@@ -52,6 +53,7 @@ test("a failed test or a crashed file fails the run, and the other files still r
   for (const failure of ['throw new Error("failed")', 'process.kill(process.pid, "SIGKILL")']) {
     const { status, output, started } = run({ "a.test.mjs": failure, "b.test.mjs": "" });
     assert.deepEqual([status, started], [1, ["a.test.mjs", "b.test.mjs"]], output);
+    assert.match(output, /^ℹ tests 2\nℹ pass 1\nℹ fail 1\n.*failing tests:.*a\.test\.mjs/ms);
   }
 });
 
@@ -74,14 +76,34 @@ test("MOIM_TEST_FILES selects files, and wrong values are refused", () => {
   }
 });
 
-test("concurrency follows the cores, within the memory and the ports", () => {
-  for (const [cores, gib, files] of [
-    [1, 24, 3],
-    [2, 24, 6],
-    [16, 8, 8],
-    [64, 256, 24],
-    [2, 0.5, 1],
+test("files run at the same time", () => {
+  const meet = (own, other) => `appendFileSync("${own}", ""); while (!existsSync("${other}")) await sleep(5)`;
+  const files = { "a.test.mjs": meet("a", "b"), "b.test.mjs": meet("b", "a") };
+  const { status, output } = run(files, { MOIM_TEST_CONCURRENCY: "2" });
+  assert.equal(status, 0, output);
+});
+
+test("the range of concurrency follows the cores, within the memory and the ports", () => {
+  for (const [cores, gib, min, max] of [
+    [1, 24, 1, 3],
+    [2, 24, 2, 6],
+    [16, 8, 8, 8],
+    [16, 64, 16, 24],
+    [2, 0.5, 1, 1],
   ]) {
-    assert.equal(concurrencyFor({ cores, memoryBytes: gib * GIB }), files, `${cores} cores, ${gib} GiB`);
+    assert.deepEqual(concurrencyRange({ cores, memoryBytes: gib * GIB }), { min, max }, `${cores} cores, ${gib} GiB`);
+  }
+});
+
+test("within that range, files start only while cores are idle", () => {
+  for (const [running, idleCores, expected] of [
+    [0, 0, 2],
+    [2, 0.1, 0],
+    [2, 0.5, 1],
+    [2, 1.8, 2],
+    [7, 1.8, 1],
+    [8, 2, 0],
+  ]) {
+    assert.equal(filesToStart({ min: 2, max: 8 }, { running, idleCores }), expected, `${running}, ${idleCores} idle`);
   }
 });
