@@ -1,5 +1,5 @@
-// `npm test`: runs the client tests, or those in MOIM_TEST_FILES. It replaces `node --test`, which has a fixed order and concurrency,
-// with the decisions of `harness/schedule.mjs`.
+// `npm test`: runs the client tests, or the files in its arguments or in MOIM_TEST_FILES. It replaces `node --test`, which has a fixed
+// order and concurrency, with the decisions of `harness/schedule.mjs`.
 import { existsSync, globSync } from "node:fs";
 import { availableParallelism, cpus, totalmem } from "node:os";
 import { run } from "node:test";
@@ -15,9 +15,10 @@ function refuse(message) {
 }
 
 function selectFiles() {
-  const named = process.env.MOIM_TEST_FILES?.match(/\S+/g);
+  const named = process.argv.length > 2 ? process.argv.slice(2) : process.env.MOIM_TEST_FILES?.match(/\S+/g);
   const missing = named?.find((file) => !existsSync(file));
-  if (missing) refuse(`there is no file ${missing}. Give MOIM_TEST_FILES paths relative to tests/clients`);
+  if (missing)
+    refuse(`there is no file ${missing}. Name files relative to tests/clients, or use node --test for its options`);
   return named ?? globSync("**/*.test.mjs", { exclude: ["node_modules", "nightly"] }).sort();
 }
 

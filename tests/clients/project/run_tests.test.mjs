@@ -12,7 +12,7 @@ const CLIENTS = join(import.meta.dirname, "..");
 const GIB = 2 ** 30;
 
 /// Runs `npm test` in a folder with these files, each given as the body of its test. Returns the files in the order in which they ran.
-function run(bodies, env = {}) {
+function run(bodies, env = {}, args = []) {
   using folder = mkdtempDisposableSync(join(tmpdir(), "moim-run-tests-"));
   const record = join(folder.path, "started");
   writeFileSync(record, "");
@@ -25,7 +25,7 @@ function run(bodies, env = {}) {
       test("a test", async (t) => { ${body} });`;
     writeFileSync(join(folder.path, file), source);
   }
-  const { status, stdout, stderr } = spawnSync(process.execPath, [join(CLIENTS, "run_tests.mjs")], {
+  const { status, stdout, stderr } = spawnSync(process.execPath, [join(CLIENTS, "run_tests.mjs"), ...args], {
     cwd: folder.path,
     env: { MOIM_TEST_CONCURRENCY: "1", ...env },
     encoding: "utf8",
@@ -63,9 +63,10 @@ test("a file that leaves a timer behind ends, and a skip is reported as scripts/
   assert.match(output, /﹣ a test .* # needs luck$/m);
 });
 
-test("MOIM_TEST_FILES selects files, and wrong values are refused", () => {
+test("arguments or MOIM_TEST_FILES select files, and wrong values are refused", () => {
   const files = { "a.test.mjs": "", "b.test.mjs": "" };
   assert.deepEqual(run(files, { MOIM_TEST_FILES: "b.test.mjs\n" }).started, ["b.test.mjs"]);
+  assert.deepEqual(run(files, {}, ["b.test.mjs"]).started, ["b.test.mjs"]);
   for (const [env, error] of [
     [{ MOIM_TEST_FILES: "a.test.mjs c.test.mjs" }, /there is no file c\.test\.mjs/],
     [{ MOIM_TEST_CONCURRENCY: "0" }, /must be a positive whole number/],

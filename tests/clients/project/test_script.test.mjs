@@ -12,7 +12,7 @@ import { PATIENCE } from "../harness/wait.mjs";
 const script = (name) => readFileSync(new URL(`../../../scripts/${name}`, import.meta.url), "utf8");
 const PROGRAMS = script("setup.sh").match(/^\S+(?= +\| )/gm);
 const UTILITIES =
-  "awk bash cat cp cut dirname echo env find grep mkfifo mktemp rm rmdir sed sort tee true uniq xargs".split(" ");
+  "awk bash cat cp cut dirname echo env find grep mkdir mkfifo mktemp rm rmdir sed sort tee true uniq xargs".split(" ");
 const STUBS = {
   ...Object.fromEntries([...PROGRAMS, "cargo", "apt-get", "initdb", "umount"].map((name) => [name, ""])),
   cargo: 'case "$*" in *--list) cat rust-tests ;; *--ignored | *pretty*) cat ignored ;; esac',
@@ -62,7 +62,11 @@ function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = 
     stub("scripts/api.sh", "");
     // A package brings the program of its own name, into a folder that is not in PATH.
     stub("scripts/apt-install.sh", 'for package; do cp scripts/lint.sh "sbin/$package"; done');
-    const options = { env: { PATH: join(root, "bin"), POSTGRES_BIN: "bin", ...env }, input: typed, encoding: "utf8" };
+    const options = {
+      env: { PATH: join(root, "bin"), POSTGRES_BIN: "bin", TMPDIR: root, ...env },
+      input: typed,
+      encoding: "utf8",
+    };
     const command = [join(root, "scripts/test.sh"), ...args];
     const onTerminal = [findProgram("script"), "-qec", command.join(" "), "/dev/null"];
     // This gives the run its own process group, and ends all of it if it hangs.
@@ -227,6 +231,13 @@ test("a killed subshell fails the run, and its output is printed", () => {
   const { status, output } = run({ stubs: whenCargo("*disk::fills", "echo last words; kill -9 $PPID") });
   assert.equal(status, 1, output);
   assert.match(output, /^last words$/m);
+});
+
+test("a failure that cannot be written down, as on a full disk, still fails the run", () => {
+  const npm = '[ "$1" != test ] || { mkdir "$(echo "$TMPDIR"/tmp.*)/failed"; exit 1; }';
+  const { status, output } = run({ stubs: { npm } });
+  assert.match(output, /failed: Is a directory/);
+  assert.equal(status, 1, output);
 });
 
 test("Ctrl-C ends the parallel steps too", () => {
