@@ -226,6 +226,16 @@ impl InProcessCluster {
         leader
     }
 
+    /// Restarts the nodes in turn, so that they neither replace nor forget a stopped node during the test.
+    pub async fn restart_with_endless_replace_delay(&mut self) {
+        self.replace_after = Duration::from_secs(3600);
+        for i in 0..self.nodes.len() {
+            self.stop_node(i).await;
+            self.reopen_node(i).await;
+        }
+        self.wait_started().await;
+    }
+
     /// Starts stopped nodes at new addresses, all of which appear in each node's `join` list.
     pub async fn reopen_at_new_addrs(&mut self, which: &[usize]) {
         let mut listeners = Vec::new();

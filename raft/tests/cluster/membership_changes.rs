@@ -89,6 +89,8 @@ async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     let mut c = InProcessCluster::with_voters(4, 3).await;
+    // The stopped learner must not be forgotten, however long the writes take.
+    c.restart_with_endless_replace_delay().await;
     let leader = c.leader_index().await;
     let learner = learner_indexes(&c)[0];
     let by = c.node(leader).open_lobby_session("client").await;
@@ -171,13 +173,8 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_can_replace_a_dead_node_at_once() {
     let mut c = InProcessCluster::new(3).await;
-    // Restart with a delay of an hour for automatic replacement, so that only the operator's request can cause it.
-    c.replace_after = Duration::from_secs(3600);
-    for i in 0..3 {
-        c.stop_node(i).await;
-        c.reopen_node(i).await;
-    }
-    c.wait_started().await;
+    // Only the operator's request may cause the replacement.
+    c.restart_with_endless_replace_delay().await;
     let lost = (c.leader_index().await + 1) % 3;
     let survivor = (lost + 1) % 3;
     let old = c.store(lost).node();
