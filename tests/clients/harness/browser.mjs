@@ -3,7 +3,18 @@ import { chromium } from "playwright-core";
 import { findProgram } from "./installed.mjs";
 import { eventually } from "./wait.mjs";
 
-const ARGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+/// Chromium reads only one list of disabled features, so this one repeats those of Playwright's that matter to the tests.
+const DISABLED_FEATURES = [
+  // Each window would render the address bar's popups, which takes more CPU time than the page under test.
+  "WebUIOmniboxPopup", "WebUIOmniboxAimPopup",
+  // These send requests to other hosts.
+  "AimEnabled", "LensOverlay", "MediaRouter", "NetworkTimeServiceQuerying", "OptimizationHints", "PreconnectToSearch",
+  // These disturb navigation, request routing or the closing of pages.
+  "AvoidCorsURLLoaderRestartOnRedirect", "AvoidUnnecessaryBeforeUnloadCheckSync", "DestroyProfileOnBrowserClose",
+  "HttpsFirstBalancedModeAutoEnable", "HttpsUpgrades", "PaintHolding", "ThirdPartyStoragePartitioning",
+];
+const ARGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
+  `--disable-features=${DISABLED_FEATURES}`];
 
 /// Chromium logs these when it is offline, and when the client library writes during a WebSocket's closing handshake.
 const DISCONNECT_ERRORS = /ERR_INTERNET_DISCONNECTED|^WebSocket is already in CLOSING or CLOSED state/;

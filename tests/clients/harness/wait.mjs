@@ -4,10 +4,14 @@ export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 /// Ends a wait that hangs. It decides nothing else, so it suits a machine that is busy with other work.
 export const PATIENCE = 60_000;
 
+/// Long waits are probed less often, which saves CPU time and prolongs them by a twentieth at most.
+const backoff = (waitedMs) => Math.min(Math.max(waitedMs / 20, 25), 100);
+
 /// Calls `probe` until it returns something truthy, and returns that. If `probe` throws, it is called again. An error
 /// that contains the last one of `probe` is thrown after `within` ms.
-export async function eventually(what, probe, { within = PATIENCE, every = 25 } = {}) {
-  const end = performance.now() + within;
+export async function eventually(what, probe, { within = PATIENCE, every } = {}) {
+  const began = performance.now();
+  const end = began + within;
   let last = "never true";
   for (;;) {
     try {
@@ -18,7 +22,7 @@ export async function eventually(what, probe, { within = PATIENCE, every = 25 } 
       last = error.message;
     }
     if (performance.now() > end) throw new Error(`not within ${within} ms: ${what} (${last})`);
-    await sleep(every);
+    await sleep(every ?? backoff(performance.now() - began));
   }
 }
 
