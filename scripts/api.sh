@@ -5,8 +5,6 @@
 #   scripts/api.sh [check]   also fails if tests/api/unreleased.txt is out of date, and shows the difference
 #   scripts/api.sh update    rewrites tests/api/unreleased.txt
 #   scripts/api.sh release   moves its signatures to tests/api/released.txt
-#
-# Arguments after the mode go to `cargo doc`, such as a --profile whose dependencies are already checked.
 set -euo pipefail
 mode=${1:-check}
 case $mode in
@@ -19,5 +17,5 @@ docs=${CARGO_TARGET_DIR:-target}/doc
 
 # Cargo does not know of the JSON files. It runs rustdoc if the HTML is missing.
 rm -f "$docs"/{moim,moim_raft}{.json,/index.html}
-RUSTDOC=$PWD/tests/api/rustdoc.sh cargo doc --quiet --lib --no-deps --locked "${@:2}"
+RUSTDOC=$PWD/tests/api/rustdoc.sh cargo doc --quiet --lib --no-deps --locked
 cargo run --quiet --locked -p moim-api-check -- "$mode" "$docs"/{moim,moim_raft}.json
