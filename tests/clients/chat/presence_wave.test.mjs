@@ -3,6 +3,7 @@ import test from "node:test";
 import assert from "node:assert/strict";
 import { Client } from "../harness/client.mjs";
 import { withCluster } from "../harness/cluster.mjs";
+import { http } from "../harness/http.mjs";
 import { stayed, upgrade } from "../harness/in_place.mjs";
 import { eventually } from "../harness/wait.mjs";
 
@@ -99,6 +100,10 @@ test(
       // Bob's changes postpone the announcement of Ada's.
       let isUpgraded = false;
       const wave = eventually("the upgrade ends", async () => (await toggle(bob)) && isUpgraded);
+      // An upgrade closes clients whose events are not written in time, so leave little to write.
+      for (const tab of tabs.slice(1)) tab.close();
+      const metrics = async () => (await http(node.admin, "/metrics")).text;
+      await eventually("one tab is left", async () => /^moim_sockets 1$/m.test(await metrics()));
       await upgrade(node).finally(() => (isUpgraded = true));
       await wave;
       await watcher.next("moim:members", (event) => event.room === "ada's room");
