@@ -117,7 +117,9 @@ test(
   "an upgrade in place warns if it has to close many clients at once",
   withCluster(HANDLERS, async ({ cluster }) => {
     const [node] = cluster.nodes;
-    await Promise.all(range(CLIENTS).map(() => Player.enter(node.url, unique("user"), { transports: ["websocket"] })));
+    // A slow node would shed some of a crowd, and these clients do not reconnect.
+    for (let count = 0; count < CLIENTS; count++)
+      await Player.enter(node.url, unique("user"), { transports: ["websocket"] });
     await upgrade(node);
     await node.logged(/closes them all at once.*connections=250/);
   }),
