@@ -30,7 +30,9 @@ function chooseConcurrency() {
   }
   // A container's limit is reported as 0 if it is unknown.
   const memoryBytes = Math.min(totalmem(), process.constrainedMemory() || Infinity);
-  return concurrencyRange({ cores: availableParallelism(), memoryBytes });
+  // Without MOIM_BIN, the harness uses the debug build.
+  const isDebugBuild = process.env.MOIM_BIN?.endsWith("/debug/moim") ?? true;
+  return concurrencyRange({ cores: availableParallelism(), memoryBytes, isDebugBuild });
 }
 
 /// Resolves to the average number of idle cores during the next sample.

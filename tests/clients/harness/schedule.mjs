@@ -44,9 +44,11 @@ export const LONG_FILES = [
   "workers/peers.test.mjs",
 ];
 
-/// The range within which the number of running files follows the load.
-export function concurrencyRange({ cores, memoryBytes }) {
-  const max = Math.max(1, Math.min(cores * FILES_PER_CORE_MAX, Math.floor(memoryBytes / BYTES_PER_FILE), FILES_MAX));
+/// The range within which the number of running files follows the load. The nodes of a debug build need several times the CPU time, so
+/// files that started during a pause would starve them later.
+export function concurrencyRange({ cores, memoryBytes, isDebugBuild }) {
+  const filesPerCore = isDebugBuild ? 1 : FILES_PER_CORE_MAX;
+  const max = Math.max(1, Math.min(cores * filesPerCore, Math.floor(memoryBytes / BYTES_PER_FILE), FILES_MAX));
   return { min: Math.min(cores, max), max };
 }
 

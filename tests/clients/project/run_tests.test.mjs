@@ -96,7 +96,11 @@ test("the range of concurrency follows the cores, within the memory and the port
   }
 });
 
-test("within that range, files start only while cores are idle", () => {
+test("a debug build gets one file per core", () => {
+  assert.deepEqual(concurrencyRange({ cores: 2, memoryBytes: 24 * GIB, isDebugBuild: true }), { min: 2, max: 2 });
+});
+
+test("within its range, files start only while cores are idle", () => {
   for (const [running, idleCores, expected] of [
     [0, 0, 2],
     [2, 0.1, 0],
