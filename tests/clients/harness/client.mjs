@@ -85,7 +85,10 @@ export class Client {
   }
 
   async waitReady(count = 1, options) {
-    await eventually(`${this.user ?? "guest"}: ready number ${count}`, () => this.readies.length >= count, { every: 2, ...options });
+    await eventually(`${this.user ?? "guest"}: ready number ${count}`, () => this.readies.length >= count, { every: 2, ...options }).catch((error) => {
+      const transport = this.manager.engine?.transport;
+      throw new Error(`${error.message}; ${this.connects.length} CONNECTs, finals [${this.finals}], ${transport?.name} is ${transport?.readyState}`);
+    });
     return this.last;
   }
 
