@@ -3,11 +3,12 @@ import test from "node:test";
 import assert from "node:assert/strict";
 import { adminOf, moim } from "../harness/cli.mjs";
 import { Client } from "../harness/client.mjs";
+import { withCluster } from "../harness/cluster.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
 import { http } from "../harness/http.mjs";
 import { upgrade } from "../harness/in_place.mjs";
 import { during, restartEach } from "../harness/program.mjs";
-import { ALLOW, gate, never, refusal, withBackend } from "../harness/signed_backend.mjs";
+import { ALLOW, SignedBackend, gate, never, refusal, withBackend } from "../harness/signed_backend.mjs";
 import { PATIENCE, eventually, sleep } from "../harness/wait.mjs";
 
 const room = "lobby";
@@ -172,5 +173,21 @@ test(
       await moim(["upgrade", leader.name, ...adminOf(cluster.others(leader)[0])], { code: 3 }),
       /still running/,
     );
+  }),
+);
+
+test(
+  "a message that is posted while a new cluster starts is refused, or reaches the webhook",
+  withCluster({ start: false }, async ({ cluster, cleanup }) => {
+    const backend = await SignedBackend.start(cluster.folder);
+    cleanup(() => backend.close());
+    cluster.settings = { ...cluster.settings, "webhook.url": backend.url, "backend.secret-file": backend.secretFile };
+    for (const node of cluster.nodes) node.start();
+    const postEarly = (node) => eventually("a post is accepted", () => post(node, "early"), { every: 1 });
+    const acked = await Promise.all(cluster.nodes.map(postEarly));
+    await cluster.allReady();
+    const last = await post(cluster.nodes[0], "last");
+    await eventually("the last message is delivered", () => idsAt(backend).includes(last));
+    for (const id of acked) assert.ok(idsAt(backend).includes(id), id);
   }),
 );
