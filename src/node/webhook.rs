@@ -106,11 +106,6 @@ impl Node {
         self.store.propose(Command::DeclareWebhook(subscription.cloned()), Ticket::fire_and_forget());
     }
 
-    /// True if this node has a webhook, but the cluster does not yet keep events for any.
-    pub(crate) fn is_webhook_undeclared(&self) -> bool {
-        self.webhook.sender.is_some() && !self.store.read(|state| has_any_webhook(state.outbox()))
-    }
-
     /// The outbox, and the age of its oldest event.
     pub(crate) fn webhook_backlog(&self) -> (Outbox, Duration) {
         let (outbox, oldest) = self.store.read(|state| (state.outbox().clone(), state.oldest_outbox_event()));

@@ -38,9 +38,6 @@ impl Requirement {
             yielded_refusal("this node")
         } else if self >= Self::State && !has_cluster_state(node) {
             with_startup_progress("this node does not have the state of a cluster yet", node)
-        } else if self >= Self::Membership && !node.health.was_ever_ready() && node.is_webhook_undeclared() {
-            // A change that is committed now would never reach the webhook.
-            with_startup_progress("this node is still setting up its webhook", node)
         } else if self >= Self::Service && (!node.health.was_ever_ready() || node.upgrade.is_resuming_clients()) {
             with_startup_progress("this node is starting", node)
         } else if self >= Self::Readiness {

@@ -10,7 +10,12 @@ use axum::{
 use tokio::time::sleep;
 
 use crate::{
-    admin::{common::request_response::AdminFailure, routes},
+    admin::{
+        api_description::route::Route,
+        common::{request_response::AdminFailure, requirement::Requirement},
+        routes,
+    },
+    auth::operators::Role,
     node::Node,
 };
 
@@ -26,7 +31,7 @@ pub async fn enforce_requirement(
     next: Next,
 ) -> Result<Response, AdminFailure> {
     if let Some(route) = routes::find_admin_route(request.method(), path.as_str()) {
-        while let Err(unmet) = route.requirement.check(&node) {
+        while let Err(unmet) = current_requirement(route, &node).check(&node) {
             if node.started_at.elapsed() >= STARTUP_GRACE {
                 return Err(unmet);
             }
@@ -34,4 +39,12 @@ pub async fn enforce_requirement(
         }
     }
     Ok(next.run(request).await)
+}
+
+/// A backend's change also waits for the node to start. Before that, it would either fail without saying that it is
+/// safe to retry, or be committed before the node has declared its webhook. These routes do not always need
+/// [`Requirement::Service`], because that would refuse them while an upgrade in place resumes its clients.
+fn current_requirement(route: &Route, node: &Node) -> Requirement {
+    let is_early_change = route.role == Some(Role::Backend) && !node.health.was_ever_ready();
+    if is_early_change { route.requirement.max(Requirement::Service) } else { route.requirement }
 }

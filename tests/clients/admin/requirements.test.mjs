@@ -120,7 +120,7 @@ test(
       await shows("#said", /^$/);
     });
 
-    await step("a node that restarts without a quorum serves its own data, and sends no event", async () => {
+    await step("a node that restarts without a quorum serves its own data, and refuses changes", async () => {
       await eventually(
         "the second node votes",
         async () => (await post(member, "/v1/nodes", { name: newcomer.name })).status === 200,
@@ -136,6 +136,7 @@ test(
       assert.equal((await cluster.admin(member, "/v1/nodes")).nodes.length, 2);
       assert.match(await moim(["backup", join(cluster.folder, "backup"), "--stale", ...adminOf(member)]), /1 message/);
       assertNotExecuted(await post(member, "/v1/emit", { users: ["ada"], event: "notice" }), /is starting/, "emit");
+      assertNotExecuted(await post(member, "/v1/rooms/lobby/messages", { text: "early" }), /is starting/, "message");
     });
   }),
 );
