@@ -184,6 +184,14 @@ impl RaftHandle {
         self.stored_membership().membership().get_node(&id).cloned()
     }
 
+    /// Like [`Self::member_by_id`], but asks Raft itself, because the metrics can lag behind the applied entries.
+    pub async fn newest_member_by_id(&self, id: NodeId) -> Option<Peer> {
+        let member = self
+            .raft
+            .with_raft_state(move |state| state.membership_state.effective().membership().get_node(&id).cloned());
+        member.await.ok().flatten()
+    }
+
     /// True if `id` is not in the *committed* configuration. The newest one does not count: committing it may still
     /// need the vote of `id`.
     pub fn is_outside_committed_config(&self, id: NodeId) -> bool {

@@ -136,7 +136,7 @@ impl Store {
             self.report_catch_up_delay(&why);
             // `catch_up` sends the address only if it differs from the one in this node's log. But an earlier start may
             // have given the leader another address, in an entry that never reached this log, so send it in any case.
-            let is_address_unchanged = self.outdated_own_peer().is_none();
+            let is_address_unchanged = self.outdated_own_peer().await.is_none();
             if is_address_unchanged {
                 _ = self.send_address(join_addrs).await;
             }
@@ -147,7 +147,9 @@ impl Store {
 
     async fn catch_up(&self, join_addrs: &[String]) -> Result<()> {
         self.send_address_if_changed(join_addrs).await?;
-        self.linearizable().await
+        self.linearizable().await?;
+        // The log may only now have received an entry with the name or address from an earlier start.
+        self.send_address_if_changed(join_addrs).await
     }
 
     async fn explain_catch_up_delay(&self) -> Option<String> {
@@ -169,8 +171,8 @@ impl Store {
     }
 
     /// This node's name and address according to its log, if they differ from its settings.
-    fn outdated_own_peer(&self) -> Option<Peer> {
-        self.0.consensus.member_by_id(self.node()).filter(|known| *known != self.0.local.peer)
+    async fn outdated_own_peer(&self) -> Option<Peer> {
+        self.0.consensus.newest_member_by_id(self.node()).await.filter(|known| *known != self.0.local.peer)
     }
 
     /// Tells the leader this node's name and address if new settings have changed them. Other nodes that receive the
@@ -180,7 +182,7 @@ impl Store {
     /// `Refused` with the leader's reason; `Unavailable` when no leader was found.
     async fn send_address_if_changed(&self, join_addrs: &[String]) -> Result<()> {
         let peer = &self.0.local.peer;
-        let Some(known) = self.outdated_own_peer() else { return Ok(()) };
+        let Some(known) = self.outdated_own_peer().await else { return Ok(()) };
         // The first node of a restored cluster has neither name nor address until it starts.
         let known = if known.name.is_empty() { "an unnamed node".to_owned() } else { known.to_string() };
         self.send_address(join_addrs).await.map_err(|e| match e {

@@ -489,6 +489,29 @@ async fn a_majority_that_changes_addresses_at_once_reconnects() {
     }
 }
 
+/// The node's log matches its settings when it starts. It differs only once the node has caught up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_corrects_a_record_from_an_earlier_start_that_its_log_missed() {
+    let mut c = InProcessCluster::with_long_lease(3, 3).await;
+    let leader = c.leader_index().await;
+    let (follower, leader) = ((leader + 1) % 3, c.store(leader));
+    let is_recorded = |name: &str| leader.status().peers.iter().any(|(_, peer)| peer.name == name);
+
+    // The follower gets a new name, and receives no entries because it does not listen at its advertised address.
+    c.stop_node(follower).await;
+    let name = std::mem::replace(&mut c.names[follower], "mistake".to_owned());
+    let listen_addr = std::mem::replace(&mut c.listen_addrs[follower], "127.0.0.1:0".to_owned());
+    c.reopen_node(follower).await;
+    wait_until(|| is_recorded("mistake")).await;
+
+    c.stop_node(follower).await;
+    c.names[follower].clone_from(&name);
+    c.listen_addrs[follower] = listen_addr;
+    c.reopen_node(follower).await;
+    c.wait_started().await;
+    wait_until(|| is_recorded(&name)).await;
+}
+
 /// The new node's `join` list, which is `c.addrs`, has a dead address in place of the leader's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_without_knowing_the_leaders_address() {
