@@ -42,7 +42,7 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if let Some(callback) = self.callback.take() {
-            callback(Err(Error::unavailable("the outcome is not known; try again")));
+            callback(Err(Error::unavailable("the request was interrupted; the outcome is not known")));
         }
     }
 }
