@@ -132,9 +132,9 @@ test("receivers that stop", { timeout: 300_000 },
       assert.ok(most - before < unbounded / 2, `the node's memory grew by ${most - before} bytes; everything that waited would be ${unbounded}`);
       // Operators find the reason in the log.
       for (const user of Object.values(users)) {
-        const { namespaces } = await cluster.admin(one, `/v1/users/${user}`);
-        const [{ sid, attached }] = namespaces[0].sids;
-        assert.equal(attached, false, user);
+        const session = async () => (await cluster.admin(one, `/v1/users/${user}`)).namespaces[0].sids[0];
+        await eventually(`the loss of ${user} is committed`, async () => (await session()).attached === false);
+        const { sid } = await session();
         await one.logged(new RegExp(`${sid}.*reads too slowly|reads too slowly.*${sid}`));
       }
 
