@@ -48,13 +48,19 @@ test(
     await tab.shows("#result", /0 messages lost/);
     await eventually("both messages are shown", async () => `${await tab.texts()}` === "before,after");
     for (const number of [1, 2, 3]) {
-      await dashboard.shows("#happenings", new RegExp(`node${number} has handed over its vote`));
+      await dashboard.shows("#happenings", new RegExp(`node${number} was removed`));
       await dashboard.shows("#happenings", new RegExp(`node${number + 3} has received a vote`));
     }
     await dashboard.shows("#state", /3 of 3 ready/);
     await dashboard.shows("#deploy-title", /\(partial\)$/);
     await dashboard.shows("#deploy-uncounted", /the clients of node[123], node[123], which also stopped/);
     await votersAre(dev, 4, 5, 6);
+
+    // An old node can hand over its vote and be removed between two samples, so the page gets both samples directly.
+    await dashboard.page.evaluate(() => {
+      for (const role of ["voter", "learner"]) globalThis.compare([{ name: "node0", role }], Date.now());
+    });
+    await dashboard.shows("#happenings", /node0 has handed over its vote/);
   },
 );
 
