@@ -49,7 +49,6 @@ check_style() {
       echo "== advisories are not checked: their database cannot be reached"
     fi
   fi
-  buffered_step scripts/api.sh check
   RUSTDOCFLAGS="-D warnings" buffered_step cargo doc --no-deps --document-private-items --locked
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Each module here is re-exported, hidden from the docs, by the module that it is named after: `auth_hook` by
 //! `auth::hook`, and `root` by the crate. The `impl` blocks forward old method names. moim itself uses only the current
-//! names. `scripts/api.sh` compares the crate with the last release.
+//! names.
 
 use crate::{
     Ability, Event,

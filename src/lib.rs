@@ -83,8 +83,7 @@ pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("BUILD_METADAT
 #[doc = include_str!("docs/develop/design.md")]
 pub mod design {}
 
-// Internals, from the lowest layer up. Some are public only because a release made them so. Keep new items private:
-// `scripts/api.sh` shows each addition.
+// Internals, from the lowest layer up. Some are public only because a release made them so. Keep new items private.
 #[doc(hidden)]
 pub mod json;
 #[doc(hidden)]

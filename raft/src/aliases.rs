@@ -1,7 +1,7 @@
 //! Keeps the released names of items that have since been renamed or moved, so that code using them still compiles.
 //!
 //! Each module here is re-exported, hidden, by the module it is named after: `disk_wal` by `disk::wal`, and `root` by
-//! the crate root. moim itself uses the current names. `scripts/api.sh` compares the API with the last release.
+//! the crate root. moim itself uses the current names.
 
 use crate::{
     Error, Liveness, MembershipChange, NodeId, Observer, Result, Store, StoreGauges, Ticket,

@@ -24,7 +24,6 @@ COPY scripts/build-dist.sh scripts/build-dist.sh
 COPY scripts/licenses.sh scripts/licenses.sh
 COPY scripts/train.sh scripts/train.sh
 # Cargo.toml names a workspace member and examples in these folders. They are not compiled.
-COPY tests/api tests/api
 COPY tests/peer tests/peer
 COPY tests/library tests/library
 # Appended to the version, so that operators see which build each node runs.
