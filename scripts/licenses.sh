@@ -30,6 +30,8 @@ print_crate() {
   elif [[ $name = socketioxide* || $name = engineioxide* ]]; then
     # These crates are published without the licence file of their repository.
     mit_license "2023 Théodore Prévot"
+  elif [ "$name" = mimalloc ]; then
+    echo "See libmimalloc-sys, which comes from the same repository."
   else
     fail "$name $version has no licence file: add its notice to this script"
   fi

@@ -49,6 +49,8 @@ check_style() {
       echo "== advisories are not checked: their database cannot be reached"
     fi
   fi
+  # The image and the release run this only after their long build.
+  buffered_step scripts/licenses.sh "$work/licenses"
   RUSTDOCFLAGS="-D warnings" buffered_step cargo doc --no-deps --document-private-items --locked
 }
 

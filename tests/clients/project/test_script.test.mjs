@@ -59,6 +59,7 @@ function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = 
       script("setup.sh").replace("/etc/os-release", "os-release").replace("/usr/sbin:/sbin", "$PWD/sbin"),
     );
     stub("scripts/lint.sh", "");
+    stub("scripts/licenses.sh", "");
     // A package brings the program of its own name, into a folder that is not in PATH.
     stub("scripts/apt-install.sh", 'for package; do cp scripts/lint.sh "sbin/$package"; done');
     const options = {
