@@ -76,7 +76,7 @@ pub use self::{
     socketio::AckSender,
 };
 
-/// The version of this build. An optimised build also names its commit, as in `0.5.0+1c2992b`.
+/// The version of this build. An optimised build also names its commit, as in `0.6.0+1c2992b`.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("BUILD_METADATA"));
 
 #[cfg(doc)]

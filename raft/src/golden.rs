@@ -32,7 +32,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{codec, error::Result, level};
 
 /// The highest released level. Raise it with each release.
-const RELEASED_LEVEL: level::Level = 20;
+const RELEASED_LEVEL: level::Level = 21;
 const HEX_BYTES_PER_LINE: usize = 48;
 /// Renamed types: the current name, and the released name that golden files still use.
 const RELEASED_NAMES: &[(&str, &str)] = &[

@@ -46,7 +46,7 @@ spec:
           containers:
             - name: backup
               # Upgrade it with the nodes, because an older program cannot check a newer cluster's backup.
-              image: registry.example/moim:0.5.0
+              image: registry.example/moim:0.6.0
               args:
                 - backup
                 - --keep=7

@@ -104,7 +104,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: moim }
       containers:
         - name: moim
-          image: registry.example/moim:0.5.0
+          image: registry.example/moim:0.6.0
           args:
             - serve
             - --name=$(POD_NAME)

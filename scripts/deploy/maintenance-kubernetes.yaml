@@ -24,7 +24,7 @@ spec:
   containers:
     - name: maintenance
       # Use the image that the nodes will run.
-      image: registry.example/moim:0.5.0
+      image: registry.example/moim:0.6.0
       command: [sleep, infinity]
       env:
         # Older images do not set this.
