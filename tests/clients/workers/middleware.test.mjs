@@ -1,31 +1,44 @@
-// Recovery must not skip an app's login unnoticed: a worker warns of that, and the manual's examples keep the middleware.
+// Recovery must not skip an app's login: such a worker does not start, and the manual's examples keep the middleware.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { readFileSync, readdirSync } from "node:fs";
 import { withWorkers } from "./support/harness.mjs";
 import { RECOVERED } from "./support/moves.mjs";
 
-const warnings = (worker) => worker.lines("moim: recovery skips").length;
+const warnings = (worker) => worker.lines("moim: recovery would skip").length;
 
 test(
-  "a worker warns once if recovery would skip middleware",
+  "recovery never skips middleware",
   withWorkers({ nodes: 1 }, async ({ app, scenario }) => {
-    for (const [when, recovery, atStart, later] of [
-      ["start", {}, 1, 1],
-      ["start of a pattern", {}, 1, 1],
-      ["later", {}, 0, 1],
-      ["never", {}, 0, 0],
-      ["start", undefined, 0, 0],
-    ]) {
-      await scenario(`middleware: ${when}; recovery: ${JSON.stringify(recovery)}`, async () => {
-        const worker = await app.start("middleware", { when, recovery });
-        assert.equal(warnings(worker), atStart);
-        await (await app.connect()).request("configure");
-        assert.equal(warnings(worker), later);
+    for (const when of ["start", "start of a pattern", "after moim"]) {
+      await scenario(`a worker that adds middleware at "${when}" does not start, and the old one serves`, async () => {
+        await app.start("middleware", { when, recovery: { skipMiddlewares: false } });
+        const client = await app.connect();
+        const next = await app.spawn("middleware", { when, recovery: {} });
+        await next.exited(1);
+        assert.match(next.log(), /recovery would skip.*skipMiddlewares: false/);
+        await client.request("who");
+        assert.deepEqual(client.history, ["new"]);
       });
     }
 
-    await scenario("the advice ends the warning, and keeps the login through a deploy", async () => {
+    await scenario("a worker without middleware or without recovery starts", async () => {
+      for (const [when, recovery] of [["never", {}], ["start"]]) {
+        assert.equal(warnings(await app.start("middleware", { when, recovery })), 0);
+      }
+    });
+
+    await scenario("a worker that has clients runs the middleware that it adds later", async () => {
+      const worker = await app.start("middleware", { when: "later", recovery: {} });
+      const client = await app.connect("/", { auth: { user: "ada" } });
+      await client.request("configure");
+      await client.drop();
+      await client.reconnect();
+      await client.hasHistory(...RECOVERED);
+      assert.deepEqual([await client.request("who"), warnings(worker)], ["ada", 1]);
+    });
+
+    await scenario("the advice keeps the login through a deploy", async () => {
       const old = await app.start("middleware", { when: "start", recovery: { skipMiddlewares: false } });
       const client = await app.connect("/", { auth: { user: "ada" } });
       const next = await app.deploy(old);

@@ -310,6 +310,10 @@ class Internals {
     return skips && this.#namespaces.some((nsp) => nsp._fns.length > 0);
   }
 
+  stopSkippingMiddleware() {
+    this.options.connectionStateRecovery.skipMiddlewares = false;
+  }
+
   /**
    * The Engine.IO server. It is missing until the program attaches an HTTP server.
    * @returns {import("socket.io").Server["engine"] | undefined}

@@ -67,13 +67,10 @@ async function verify(client, { sockets }) {
   if (missing().length === 0 || (await until(() => missing().length === 0, LATE_SET_UP_MS))) return;
   const items = missing();
   const more = items.length > LISTED_ITEMS_MAX ? `, and ${items.length - LISTED_ITEMS_MAX} more` : "";
-  const skipped = client.worker.internals.options.connectionStateRecovery?.skipMiddlewares
-    ? ". If a middleware does that, set skipMiddlewares to false"
-    : "";
   client.reject(
     "transport close",
     `its new socket lacks ${items.slice(0, LISTED_ITEMS_MAX).join(", ")}${more}. ` +
-      `Set that up again in handover.restore${skipped}`,
+      "Set that up again in handover.restore",
   );
 }
 

@@ -19,8 +19,9 @@ const { findConflict, registry } = require("./registry");
 const HANDLER_GRACE_MS = 1000;
 const NOT_READY_WARNING_MS = 5000;
 const SKIPPED_MIDDLEWARE =
-  "recovery skips this app's middleware, so after a restart or deploy, a recovered socket passes no login check " +
-  "and lacks properties such as socket.user. Set connectionStateRecovery: { skipMiddlewares: false }";
+  "recovery would skip this app's middleware, so after a restart or deploy, a socket would pass no login check " +
+  "and lack properties such as socket.user. Set connectionStateRecovery: { skipMiddlewares: false }. " +
+  "Middleware that should skip such a socket can test socket.recovered";
 /**
  * Time for which the output of a server waits for its path. It has a limit, because the program may await a response
  * first.
@@ -195,6 +196,7 @@ class Startup {
   #requestAdmission(send) {
     this.#statedPath = this.#io.engine ? pathOf(this.#io) : (this.identity().path ?? this.#nodeSettings.path);
     this.#checkOptions();
+    if (this.#refusal) return;
     const conflict = findConflict(this.#entry);
     if (conflict) return this.#fail(new Error(`moim: ${conflict}`));
     send();
@@ -209,12 +211,16 @@ class Startup {
     this.#requestAdmission(() => this.#worker.sendReady("all"));
   }
 
-  /** Warns once, at the start or when the program adds its first middleware. */
+  /**
+   * Runs at the start, and whenever the program adds middleware. A worker that already has clients, and adds its first
+   * middleware to a dynamic namespace, for example, runs that middleware instead of failing.
+   */
   checkRecovery() {
     const { internals, settings } = this.#worker;
-    if (settings.emitOnly || this.#optionWarnings.has(SKIPPED_MIDDLEWARE) || !internals.skipsMiddleware()) return;
-    this.#optionWarnings.add(SKIPPED_MIDDLEWARE);
-    settings.warn(SKIPPED_MIDDLEWARE);
+    if (settings.emitOnly || !internals.skipsMiddleware()) return;
+    internals.stopSkippingMiddleware();
+    if (this.#hasStarted && this.#readiness.isAdmitted) settings.warn(`${SKIPPED_MIDDLEWARE}. moim has set it for you`);
+    else this.#fail(new Error(`moim: ${SKIPPED_MIDDLEWARE}`));
   }
 
   #checkOptions() {

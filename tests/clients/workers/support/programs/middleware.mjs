@@ -1,4 +1,4 @@
-// Adds middleware at the time that `when` names: "start", "start of a pattern", "later" or never.
+// Adds middleware at the time that `when` names: "start", "start of a pattern", "after moim", "later" or never.
 import { config, createIo, serve } from "../runtime.mjs";
 
 const io = createIo();
@@ -10,3 +10,4 @@ io.on("connection", (socket) => {
   socket.on("configure", (ack) => ack(void (config.when === "later" && io.use(logIn))));
 });
 await serve(io);
+if (config.when === "after moim") io.use(logIn);
