@@ -202,8 +202,8 @@ impl Handlers {
         self
     }
 
-    /// Stores a namespace's broadcasts, so that a recovering client receives the ones it missed: see
-    /// [Recovery](self#recovery). Each broadcast is then written to the log, like a chat message.
+    /// Sends a namespace's broadcasts as Socket.IO's `connectionStateRecovery` does, with the offset as an extra argument
+    /// instead of a separate event: see [Recovery](self#recovery).
     pub fn keep_events(mut self, ns: &str) -> Self {
         self.namespace_handlers_mut(ns).keeps_events = true;
         self

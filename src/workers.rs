@@ -55,7 +55,7 @@ use std::{
 };
 
 use moim_raft::{
-    command::{Effect, Position},
+    command::{Effect, Namespace, Position},
     tick::Ticker,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -132,6 +132,12 @@ impl Workers {
     pub async fn sync_with_workers(&self) {
         let synced = self.router().sync_with_workers();
         _ = synced.await;
+    }
+
+    /// True if a namespace's clients may recover. Its sessions outlast their workers, which may all be gone for a moment.
+    pub fn has_recovery(&self, ns: &Namespace) -> bool {
+        let has_recovering_worker = self.router().has_recovery();
+        has_recovering_worker || self.sessions.store.read(|state| state.has_namespace(ns))
     }
 
     pub fn respond_to_operator(&self, request: &OperatorRequest, node_name: &str) -> JsonText {

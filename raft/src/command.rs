@@ -8,6 +8,7 @@ pub(crate) mod availability;
 mod cluster_event;
 mod disk_use;
 mod effect;
+mod emit;
 mod export_record;
 mod identifiers;
 mod import;
@@ -21,6 +22,7 @@ mod room_entry;
 mod socket_change;
 pub(crate) mod token_times;
 mod user_event;
+mod user_info;
 mod webhook;
 mod worker;
 
@@ -39,6 +41,7 @@ pub(crate) use self::limit_schedule::{LimitKey, LimitSchedule, LimitSettings, Pe
 pub use self::{
     cluster_event::{CHAT_EVENT_TYPES, ClusterEvent, ClusterEventKind, cluster_event_types},
     effect::{AttachedSession, Effect, UnseatReason},
+    emit::{Emit, EmitRecipients, EmitTargets},
     identifiers::{
         MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, bytes_to_url_safe_chars, normalize_name,
     },
@@ -49,6 +52,7 @@ pub use self::{
     room_entry::{DirectMessage, EntryHead, MessageContent, RoomEntry, RoomEntryBody},
     socket_change::{Broadcast, SocketChange},
     user_event::{MemberRoom, UserChange, UserEvent},
+    user_info::UserInfo,
     webhook::{EventId, WebhookSubscription},
     worker::{WorkerCommand, WorkerId, WorkerOperation, WorkerSession},
 };
@@ -492,6 +496,12 @@ pub enum Command {
         seen: Option<String>,
         data: Option<String>,
     },
+    /// Sends an event to the chat's sessions, and stores it for `keep_ms`, like a [`Command::Broadcast`].
+    Emit {
+        ns: Namespace,
+        emit: Box<Emit>,
+        keep_ms: u64,
+    },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -597,6 +607,7 @@ impl Command {
             // Application handlers.
             Self::ChangeSocket { change, .. } => normal(SOCKET_STATE, change.bytes()),
             Self::Broadcast { broadcast, .. } => normal(STORED_BROADCASTS, broadcast.bytes()),
+            Self::Emit { emit, .. } => normal(STORED_EMITS, emit.bytes()),
             Self::Worker(command) => normal(command.operation.level(), command.operation.bytes()),
 
             // The application's backend.

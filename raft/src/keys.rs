@@ -7,7 +7,7 @@
 //!
 //! Below, `ns` is a namespace, `sid` a session's id, `pid` its secret for recovery, and `mid` the id that a client gave
 //! its message. A user *joins* a room with all its sessions, whereas a single session *enters* or *exits* it. A *span*
-//! is one period of membership. A broadcast's *audience* is a socket room, or all sockets.
+//! is one period of membership. A stored broadcast is indexed by [`Audience`].
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
@@ -80,6 +80,7 @@
 //! | audiences | ns, digest of the audience | [`crate::state::AudienceRecord`] |
 //! | broadcasts | position | [`crate::state::StoredBroadcast`] |
 //! | audience index | ns, digest of the audience, position | position of a broadcast to this audience |
+//! | emit targets | position | [`crate::command::EmitTargets`] of the broadcast, if it is an emit |
 //! | workers | worker | sequence number and time of its last operation |
 //! | worker resumes | sid | generation of the client's last resume of this worker session |
 //! | outbox | position, index | the index, and a [`crate::command::ClusterEvent`] that the webhook has not received |
@@ -182,7 +183,18 @@ pub enum Table {
     AudienceIndex = 0x74,
     Workers = 0x75,
     WorkerResumes = 0x76,
+    EmitTargets = 0x77,
     Outbox = 0x80,
+}
+
+/// A group of sessions that a stored broadcast is addressed to.
+#[derive(Clone, Copy)]
+pub enum Audience<'a> {
+    Namespace,
+    /// The name of a socket room, or a sid.
+    SocketRoom(&'a str),
+    ChatRoom(&'a Room),
+    User(&'a User),
 }
 
 pub struct TableKeyBuilder(KeyBytes);
@@ -204,9 +216,16 @@ impl TableKeyBuilder {
         self
     }
 
-    /// Adds a digest of a socket room's name, which may be long and contain any byte. `None` (all sockets) is zeros.
-    fn push_room_digest(mut self, room: Option<&str>) -> Self {
-        let digest = room.map(Sha256::digest).unwrap_or_default();
+    /// Adds a digest of an audience, because a socket room's name may be long and contain any byte.
+    fn push_audience(mut self, audience: Audience) -> Self {
+        // The tags never occur in UTF-8, so no socket room can have the digest of a chat room or a user.
+        let tagged = |tag: u8, name: &str| Sha256::new().chain_update([tag]).chain_update(name).finalize();
+        let digest = match audience {
+            Audience::Namespace => Default::default(),
+            Audience::SocketRoom(name) => Sha256::digest(name),
+            Audience::ChatRoom(room) => tagged(0xfe, room.as_str()),
+            Audience::User(user) => tagged(0xff, user.as_str()),
+        };
         self.0.extend_from_slice(&digest[..ROOM_DIGEST_BYTES]);
         self
     }
@@ -502,21 +521,25 @@ pub fn socket_rooms_key_prefix(sid: &Sid) -> KeyBytes {
 }
 
 pub fn socket_room_key(sid: &Sid, room: &str) -> KeyBytes {
-    TableKeyBuilder(socket_rooms_key_prefix(sid)).push_room_digest(Some(room)).finish()
+    TableKeyBuilder(socket_rooms_key_prefix(sid)).push_audience(Audience::SocketRoom(room)).finish()
 }
 
-pub fn audience_row_key(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
-    TableKeyBuilder::new(Table::Audiences).push_text(ns.as_str()).push_room_digest(audience).finish()
+pub fn audience_row_key(ns: &Namespace, audience: Audience) -> KeyBytes {
+    TableKeyBuilder::new(Table::Audiences).push_text(ns.as_str()).push_audience(audience).finish()
 }
 
 pub fn broadcast_row_key(position: Position) -> KeyBytes {
     TableKeyBuilder::new(Table::Broadcasts).push_number(position.0).finish()
 }
 
-pub fn audience_index_key_prefix(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
-    TableKeyBuilder::new(Table::AudienceIndex).push_text(ns.as_str()).push_room_digest(audience).finish()
+pub fn emit_targets_key(position: Position) -> KeyBytes {
+    TableKeyBuilder::new(Table::EmitTargets).push_number(position.0).finish()
 }
 
-pub fn audience_index_key(ns: &Namespace, audience: Option<&str>, position: Position) -> KeyBytes {
+pub fn audience_index_key_prefix(ns: &Namespace, audience: Audience) -> KeyBytes {
+    TableKeyBuilder::new(Table::AudienceIndex).push_text(ns.as_str()).push_audience(audience).finish()
+}
+
+pub fn audience_index_key(ns: &Namespace, audience: Audience, position: Position) -> KeyBytes {
     TableKeyBuilder(audience_index_key_prefix(ns, audience)).push_number(position.0).finish()
 }

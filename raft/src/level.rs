@@ -222,6 +222,11 @@ features! {
     HIDDEN_HISTORY = 21;
     /// A change of a room's data can depend on its current value, and produces an event for the backend.
     CONDITIONAL_ROOM_DATA = 21;
+
+    /// Backends' emits and all broadcasts of application handlers are stored and replayed, unless they are volatile.
+    STORED_EMITS = 22;
+    /// With open authentication and no `origins` setting, only the nodes' own and loopback origins may connect.
+    LOOPBACK_ORIGINS = 22;
 }
 
 /// An inclusive range of levels.

@@ -122,7 +122,7 @@ pub static ROUTES: &[Route] = &[
     read_route(Operate, "/v1/backup", &["stale"], "A backup: rooms, members, messages, reactions, read marks, blocks and bans of the cluster, as a file.", || get_route_with_schemas(backup::download_backup)),
     mutating_route(Operate, POST, "/v1/backup/done", &[], "Records that a backup was stored, which resets the overdue alert.",
         || post_route_with_schemas(backup::record_backup)),
-    mutating_route(Backend, POST, "/v1/emit", &[], "Emits an event without storing it.",
+    mutating_route(Backend, POST, "/v1/emit", &[], "Emits an event to connected and recovering clients.",
         || post_route_with_schemas(emit::emit_event).with_body_limit(emit::EMIT_BODY_BYTES_MAX)).needs(Requirement::Service),
     mutating_route(Operate, POST, "/v1/retention/apply", &[], "Applies lower history limits now, without waiting for `history.grace`.",
         || post_route_with_schemas(retention::apply_pending_fall)),

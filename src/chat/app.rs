@@ -50,7 +50,7 @@ pub struct NamespaceHandlers {
     pub middleware: Vec<Middleware>,
     pub ended: Vec<OnSessionEnd>,
     pub without_chat: bool,
-    /// True if broadcasts are stored in the log, so that they can be replayed.
+    /// True if broadcasts carry their offset as an extra argument.
     pub keeps_events: bool,
     /// True if WebSockets stay open through an upgrade in place.
     pub keeps_connections: bool,

@@ -163,7 +163,7 @@ impl Chat {
         let Connect { socket, transport, .. } = connect;
         let seat = &session.attached.seat;
         let epoch_and_user = (seat.holder.clone(), seat.user.clone());
-        let keeps_events = self.hub.keeps_events(socket.ns()).is_some();
+        let keeps_events = self.hub.has_offset_argument(socket.ns());
         let saved =
             SocketStateSaver::restore(socket, self.store.clone(), epoch_and_user, transport.clone(), keeps_events);
         if let Some(AdmittedData(data)) = socket.extensions.remove() {
@@ -245,7 +245,7 @@ impl Chat {
     /// the replay. An early return drops `connect_phase`, which tells the socket's events to stop waiting for handlers.
     async fn give_seat_its_socket(&self, connected: Arc<Socket<PeerAdapter>>) {
         let handlers = SocketHandlers::of(&connected);
-        let stores_broadcasts = handlers.as_ref().is_some_and(|handlers| handlers.of.keeps_events);
+        let keeps_events = handlers.as_ref().is_some_and(|handlers| handlers.of.keeps_events);
         let is_chat_disabled = handlers.as_ref().is_some_and(|handlers| handlers.of.without_chat);
         let socket = SocketRef::from(connected.clone());
         let connect_phase = handlers.and_then(SocketHandlers::begin_connect_phase);
@@ -266,10 +266,10 @@ impl Chat {
         }
         self.end_former_session(&seat, former).await;
 
-        // The connect handlers normally run before the replay. If broadcasts are stored, they run after it, so that the
-        // stored ones precede any that the handlers emit, as in Socket.IO's own server.
+        // The connect handlers run after a replay, so that missed events precede any that the handlers emit, as in
+        // Socket.IO's own server. With `keep_events`, their own broadcasts also pass through the seat.
         let (phase_before_replay, phase_after_replay) =
-            if stores_broadcasts { (None, connect_phase) } else { (connect_phase, None) };
+            if keeps_events || !replay.is_empty() { (None, connect_phase) } else { (connect_phase, None) };
         if let Some(phase) = phase_before_replay
             && run_connect_handlers(phase, &connected, last_node).await.is_err()
         {

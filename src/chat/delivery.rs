@@ -7,6 +7,7 @@
 //! | `seats` | indexes this node's seats by session, user and room, and writes effects to them |
 //! | `access_facts` | collects a seat's inputs to the access rule |
 //! | `user_patterns` | access to ordinary rooms that match a user pattern such as `@support` |
+//! | `profile_visibility` | decides what other users see of a profile |
 //! | `read_barriers` | orders the results of reads with a seat's events |
 //! | `volatile_events` | events that bypass the log |
 //! | `typing_throttle` | rate-limits `typing` in crowded rooms |
@@ -20,6 +21,7 @@ mod expiry_queue;
 pub mod message_trace;
 pub mod player;
 mod presence_budget;
+mod profile_visibility;
 pub mod read_barriers;
 mod seat_cleanup;
 pub mod seats;

@@ -182,10 +182,10 @@ impl Namespace {
     }
 
     /// Sends an event to all of a user's sockets on all nodes, and returns their number. Use a tuple for several
-    /// arguments, as with `socket.emit`. The event is not stored, so an offline client misses it.
+    /// arguments, as with `socket.emit`. A client that recovers receives it in its replay, but an offline one misses it.
     ///
     /// # Errors
-    /// If the event name is reserved by the chat, or the data cannot be encoded as JSON.
+    /// If the event name is reserved by the chat, the data cannot be encoded as JSON, or the cluster has no quorum.
     pub async fn send_to_user(
         &self,
         user: &str,
@@ -195,7 +195,7 @@ impl Namespace {
         let user = parse_user(user)?;
         let args = encode_event_arguments(event, data)?;
         let (chat, ns) = self.wait_for_serving_node().await?;
-        Ok(EmitRequest::to_user(ns, user, event.to_owned(), args).send(&chat).await?.sockets)
+        send_emit(&chat, EmitRequest::to_user(ns, user, event.to_owned(), args)).await
     }
 
     /// Like [`Namespace::send_to_user`], but to all sockets that receive a chat room's messages.
@@ -211,7 +211,7 @@ impl Namespace {
         let room = parse_room(room)?;
         let args = encode_event_arguments(event, data)?;
         let (chat, ns) = self.wait_for_serving_node().await?;
-        Ok(EmitRequest::to_room(ns, room, event.to_owned(), args).send(&chat).await?.sockets)
+        send_emit(&chat, EmitRequest::to_room(ns, room, event.to_owned(), args)).await
     }
 
     /// The rooms that a user is a member of, sorted by name.
@@ -299,6 +299,16 @@ impl Namespace {
         }
         let why = format!("{:?} is not served: give it a handler, or add it to the namespaces setting", ns.as_str());
         Err(CallError::refused("not_found", why))
+    }
+}
+
+async fn send_emit(chat: &Chat, emit: EmitRequest) -> Result<usize, CallError> {
+    emit.check()?;
+    match emit.send(chat).await {
+        Ok(response) => Ok(response.sockets),
+        // The event may still be delivered, so a retry could repeat it.
+        Err(ExternalChangeError::Unavailable(why)) => Err(CallError { retry: false, ..CallError::transient(why) }),
+        Err(why) => Err(why.into()),
     }
 }
 

@@ -191,9 +191,9 @@ fn new_sessions(
     let queue_limit =
         SendQueueLimit { queue_bytes_max: config.limits.queue_bytes, slow: metrics.slow_consumers_counter() };
     let app_handlers = handlers.app_handlers().clone();
-    let retention = config.broadcast_retention();
-    let retention_of = Box::new(move |ns: &str| app_handlers.for_namespace(ns)?.keeps_events.then_some(retention));
-    let hub = Hub::new(store.clone(), queue_limit, namespaces, retention_of);
+    let has_offset_argument =
+        Box::new(move |ns: &str| app_handlers.for_namespace(ns).is_some_and(|handlers| handlers.keeps_events));
+    let hub = Hub::new(store.clone(), queue_limit, namespaces, config.broadcast_retention(), has_offset_argument);
     Sessions::new(config, store.clone(), hub, metrics, capacity)
 }
 
@@ -207,6 +207,7 @@ fn new_chat(
     let Sessions { store, metrics, limits, .. } = &**sessions;
     let seats = Seats::new(store.node(), limits.queue_bytes_max, sessions.encoder.clone(), metrics)
         .with_sessions(sessions)
+        .with_own_profiles(config.user_info.is_some())
         .with_direct_messages(config.can.contains(&Ability::Direct))
         .with_receipts(config.can.contains(&Ability::Receipts));
     let settings = chat::ChatSettings {

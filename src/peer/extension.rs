@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_raft::{NodeId, Store, codec};
+use moim_raft::{
+    NodeId, Store, codec,
+    command::{EmitTargets, Namespace},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// First byte of these messages. A node that cannot decode one responds with `PeerResponse::Unknown`.
@@ -14,16 +17,19 @@ const VERSION: u8 = 2;
 pub enum Request {
     /// Report the number of connects in progress.
     Connects,
+    /// Report the number of sockets that receive an emit with these targets.
+    EmitReceivers { ns: Namespace, targets: EmitTargets },
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum Response {
-    Connects(usize),
+    Count(usize),
 }
 
 /// Returns `None` on a timeout, or if the node does not know the request.
-pub async fn send(store: &Store, node: NodeId, request: &Request, timeout: Duration) -> Option<Response> {
-    decode(&super::send_bytes(store, node, encode(request)?, timeout).await?)
+pub async fn count(store: &Store, node: NodeId, request: &Request, timeout: Duration) -> Option<usize> {
+    let Response::Count(count) = decode(&super::send_bytes(store, node, encode(request)?, timeout).await?)?;
+    Some(count)
 }
 
 /// Returns `None` if the bytes are not a known [`Request`].
@@ -47,7 +53,7 @@ mod tests {
     #[test]
     fn messages_keep_their_bytes() {
         assert_eq!(encode(&Request::Connects).unwrap()[..], [2, 0]);
-        assert_eq!(respond(&[2, 0], |Request::Connects| Response::Connects(7)).unwrap()[..], [2, 0, 7]);
+        assert_eq!(respond(&[2, 0], |_| Response::Count(7)).unwrap()[..], [2, 0, 7]);
         assert_eq!(respond(&[1, 0], |_| unreachable!()), None);
     }
 

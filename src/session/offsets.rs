@@ -20,11 +20,19 @@ const MARKED_PREFIX: &str = "p1.";
 
 #[derive(Clone)]
 pub struct EventEncodings {
-    /// For clients that support recovery. It ends in the offset if the event is in the log, and otherwise never in a
-    /// string.
+    /// For clients that support recovery. If it ends in a string, that is the offset, or a `moim:offset` follows.
     pub with_offset: EncodedEvent,
     /// For all other clients.
     pub plain: EncodedEvent,
+}
+
+impl EventEncodings {
+    /// Encodes an emit's `["name", args…]`. It has no offset, so a final string is followed by `null` for the clients that
+    /// would mistake it for one.
+    pub(crate) fn of_emit(json: &str) -> Self {
+        let plain = EncodedEvent::from_array(json);
+        Self { with_offset: plain.with_trailing_null().unwrap_or_else(|| plain.clone()), plain }
+    }
 }
 
 impl From<EncodedEvent> for EventEncodings {

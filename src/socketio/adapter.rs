@@ -93,8 +93,7 @@ pub struct PeerAdapter {
     hub: Hub,
     local: CoreLocalAdapter<Emitter>,
     ids: Arc<PublicSidRegistry>,
-    /// How long broadcasts are stored for disconnected clients. `None` if the namespace does not store them.
-    event_retention: Option<Duration>,
+    has_offset_argument: bool,
 }
 
 impl From<PeerSendError> for AdapterError {
@@ -112,7 +111,12 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     type InitRes = ();
 
     fn new(hub: &Hub, local: CoreLocalAdapter<Emitter>) -> Self {
-        Self { hub: hub.clone(), event_retention: hub.keeps_events(local.path()), local, ids: Arc::default() }
+        Self {
+            hub: hub.clone(),
+            has_offset_argument: hub.has_offset_argument(local.path()),
+            local,
+            ids: Arc::default(),
+        }
     }
 
     fn init(self: Arc<Self>, on_success: impl FnOnce() + Send + 'static) {
@@ -156,7 +160,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let mut acks = SelectAll::new();
         acks.push(local);
         if let Some(gather) = gather {
-            for (node, response) in self.hub.request_from_nodes(targets, gather).await {
+            for (node, response) in self.hub.request_after_broadcasts(targets, gather).await {
                 if let PeerResponse::Gathering { id, sids } = response {
                     acks.push(broadcast_acks::remote_ack_stream(self.hub.clone(), node, id, sids));
                 }
@@ -172,7 +176,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let names = room_names(&rooms);
         let targets = self.target_nodes(&opts);
         self.join_or_leave_local(opts, rooms, RoomChange::Join);
-        self.hub.request_from_nodes(targets, PeerRequest::Join { ns, to, rooms: names }).await;
+        self.hub.request_after_broadcasts(targets, PeerRequest::Join { ns, to, rooms: names }).await;
         Ok(())
     }
 
@@ -184,7 +188,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let names = room_names(&rooms);
         let targets = self.target_nodes(&opts);
         self.join_or_leave_local(opts, rooms, RoomChange::Leave);
-        self.hub.request_from_nodes(targets, PeerRequest::Leave { ns, to, rooms: names }).await;
+        self.hub.request_after_broadcasts(targets, PeerRequest::Leave { ns, to, rooms: names }).await;
         Ok(())
     }
 
@@ -193,7 +197,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let targets = self.target_nodes(&opts);
         let request = PeerRequest::Disconnect { ns: self.ns(), to: self.selection_for_peers(&opts) };
         let result = self.disconnect_local(opts);
-        self.hub.request_from_nodes(targets, request).await;
+        self.hub.request_after_broadcasts(targets, request).await;
         result.map_err(BroadcastError::Socket)
     }
 

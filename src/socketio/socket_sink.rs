@@ -66,6 +66,11 @@ impl EncodedEvent {
         Self { json: json.into(), origin: EventOrigin::Server }
     }
 
+    /// An event that is already encoded, as `["name", args…]`.
+    pub(crate) fn from_array(json: &str) -> Self {
+        Self { json: json.to_owned().into(), origin: EventOrigin::Server }
+    }
+
     /// An event with one argument, followed by the client's new offset.
     pub fn with_offset(name: &str, body: &RawValue, offset: &str) -> Self {
         let json = recovery_offset::append_offset_argument(format_args!("[\"{name}\",{body}"), offset);

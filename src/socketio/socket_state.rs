@@ -61,7 +61,7 @@ pub struct SocketStateSaver {
     epoch: SessionEpoch,
     pub user: User,
     pub transport: Transport,
-    /// True if the namespace stores its broadcasts. The socket then receives them only for its saved rooms.
+    /// True if the socket receives broadcasts only for its saved rooms.
     keeps_events: bool,
     /// Locked from a change until its proposal, so that changes reach the log in order.
     state: Mutex<SavedSocketState>,

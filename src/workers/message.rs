@@ -101,10 +101,12 @@ pub struct Selection {
     pub own: Vec<OwnSocket>,
 }
 
+pub const SELECTS_BY_SID: &str = "\0sids";
+
 /// True if a broadcast's `rooms` are really its receivers' ids, as for `io.local`. The marker is a reserved name in
 /// `except`, so that it passes through the log and older nodes ignore it.
 pub fn selects_by_sid(except: &[String]) -> bool {
-    except.first().is_some_and(|name| name == "\0sids")
+    except.first().is_some_and(|name| name == SELECTS_BY_SID)
 }
 
 #[derive(Deserialize)]

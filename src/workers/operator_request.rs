@@ -7,8 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_raft::command::{Generation, Namespace, Sid};
+use moim_raft::command::{Broadcast, Generation, Namespace, Sid};
 use serde::{Deserialize, Serialize};
+
+use super::message::SELECTS_BY_SID;
 
 /// A page ends early at this size, because an application may give its rooms very long names.
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -28,6 +30,8 @@ pub(crate) enum OperatorRequest {
     Sockets { filter: SocketFilter, with_rooms: bool, after: Option<String>, limit: usize },
     /// Returns the number of sockets that got the event.
     Emit(WorkerEmit),
+    /// Returns the number of sockets that would get the event.
+    CountReceivers(WorkerEmit),
     /// Returns the number of sockets that were disconnected.
     Disconnect { sid: Sid, reconnect: bool },
 }
@@ -55,6 +59,22 @@ pub(crate) struct WorkerEmit {
 pub(crate) struct Recipients {
     pub rooms: Vec<String>,
     pub sids: Vec<String>,
+}
+
+impl WorkerEmit {
+    pub fn to_broadcast(&self) -> Broadcast {
+        let names = |Recipients { rooms, sids }: &Recipients| -> Vec<String> {
+            rooms.iter().flat_map(|room| stored_names(room)).chain(sids.iter().cloned()).collect()
+        };
+        let names_only_sids = self.to.as_ref().is_some_and(|to| to.rooms.is_empty());
+        let marker = names_only_sids.then(|| SELECTS_BY_SID.to_owned());
+        Broadcast {
+            rooms: self.to.as_ref().map(names).unwrap_or_default(),
+            except: marker.into_iter().chain(names(&self.except)).collect(),
+            json: self.json.clone(),
+            attachments: Vec::new(),
+        }
+    }
 }
 
 /// A connected socket, as its node reports it.

@@ -130,8 +130,7 @@ impl Recovery for WorkerRecovery<'_> {
             sessions.store.read(|state| sessions.read_replay(state, seat, offset, with_receipts))?;
         let sid = seat.holder.sid.to_string();
         broadcasts.retain(|(_, broadcast)| !selects_by_sid(&broadcast.except) || broadcast.rooms.contains(&sid));
-        // An empty broadcast is the placeholder for one that is too large for the log.
-        if broadcasts.iter().any(|(_, broadcast)| broadcast.json.is_empty()) {
+        if broadcasts.iter().any(|(_, broadcast)| broadcast.is_placeholder()) {
             return Err(ReplayRefusalReason::TooLong.into());
         }
 

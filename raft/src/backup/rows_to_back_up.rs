@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// Node and session tables, an index that depends on them, and the outbox. Any table not listed here is backed up.
-const BACKUP_EXCLUDED_TABLES: [Table; 34] = [
+const BACKUP_EXCLUDED_TABLES: [Table; 35] = [
     Table::Nodes,
     Table::DeclaredLimits,
     Table::Sessions,
@@ -68,6 +68,7 @@ const BACKUP_EXCLUDED_TABLES: [Table; 34] = [
     Table::AudienceIndex,
     Table::Workers,
     Table::WorkerResumes,
+    Table::EmitTargets,
     Table::Outbox,
 ];
 /// Tables keyed by user. A guest's rows in them end with its session.

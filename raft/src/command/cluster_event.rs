@@ -168,6 +168,7 @@ impl ClusterEventKind {
             | Effect::Presence { .. }
             | Effect::SocketRooms { .. }
             | Effect::Broadcast { .. }
+            | Effect::Emit { .. }
             | Effect::Receipt { .. }
             | Effect::VisibilityChanged { .. }
             | Effect::Expired { .. }

@@ -46,7 +46,7 @@ impl Command {
             Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
             | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }
             | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | React { .. } | Read(_) | Block { .. }
-            | ChangeSocket { .. } | Broadcast { .. } | Import(_) | Noop | Rewritten { .. } | PostDirect { .. }
+            | ChangeSocket { .. } | Broadcast { .. } | Emit { .. } | Import(_) | Noop | Rewritten { .. } | PostDirect { .. }
             | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) | DescribeFromToken { .. } => DiskUse::Adds,
         }
     }

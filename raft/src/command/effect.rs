@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Broadcast, Incarnation, MessageChange, Namespace, NodeId, Position, ReadMark, Room, RoomEntry, SessionEpoch, Sid,
-    Stamp, User, UserEvent, WorkerId,
+    Broadcast, Emit, Incarnation, MessageChange, Namespace, NodeId, Position, ReadMark, Room, RoomEntry, SessionEpoch,
+    Sid, Stamp, User, UserEvent, UserInfo, WorkerId,
 };
 
 /// A newly attached session, with its rooms as of that command.
@@ -71,6 +71,8 @@ pub enum Effect {
     SocketRooms { sid: Sid, rooms: Vec<String>, joined: bool },
     /// An application handler's event.
     Broadcast { ns: Namespace, broadcast: Box<Broadcast> },
+    /// A backend's or an application's event for the chat's sessions.
+    Emit { ns: Namespace, emit: Box<Emit> },
     /// A message was changed. Every receiver of the room is notified.
     Changed { ns: Namespace, room: Room, position: Position, change: Box<MessageChange> },
     /// A read mark has moved. The sessions of its user are notified.
@@ -94,7 +96,7 @@ pub enum Effect {
     /// notified.
     ReceiptsSwitched { ns: Namespace, room: Room, user: User, members: u64 },
     /// The JSON that others see of a user has changed. `rooms` are notified, as in [`Effect::Presence`].
-    Profile { ns: Namespace, user: User, rooms: Vec<Room>, info: Option<String> },
+    Profile { ns: Namespace, user: User, rooms: Vec<Room>, info: UserInfo },
 }
 
 /// Why a generation lost its seat. It is stored in the record of an ended session.

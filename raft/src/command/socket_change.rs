@@ -42,6 +42,11 @@ impl SocketChange {
 }
 
 impl Broadcast {
+    /// True if it stands for a broadcast that is too large for the log. A client that missed it cannot recover.
+    pub fn is_placeholder(&self) -> bool {
+        self.json.is_empty()
+    }
+
     /// Rough size in bytes.
     pub fn bytes(&self) -> usize {
         let attached: usize = self.attachments.iter().map(Bytes::len).sum();
@@ -50,7 +55,7 @@ impl Broadcast {
 }
 
 /// Size of these names, each of which is stored in a row with its own key.
-fn names_size_with_row_keys(names: &[String]) -> usize {
+pub(super) fn names_size_with_row_keys(names: impl IntoIterator<Item = impl AsRef<str>>) -> usize {
     const ROW_KEY_OVERHEAD_BYTES: usize = 32;
-    names.iter().map(|name| ROW_KEY_OVERHEAD_BYTES + name.len()).sum()
+    names.into_iter().map(|name| ROW_KEY_OVERHEAD_BYTES + name.as_ref().len()).sum()
 }

@@ -9,8 +9,8 @@ use crate::{
     codec,
     codec::EnvelopeKind,
     command::{
-        AwayUser, Batch, Broadcast, Command, EntryHead, Limits, Namespace, NodeInfo, Position, Room, RoomEntry,
-        RoomEntryBody, SessionEpoch, Sid, SocketChange, UnseatReason, User,
+        AwayUser, Batch, Broadcast, Command, Emit, EmitRecipients, EmitTargets, EntryHead, Limits, Namespace, NodeInfo,
+        Position, Room, RoomEntry, RoomEntryBody, SessionEpoch, Sid, SocketChange, UnseatReason, User,
     },
     disk::{
         checkpoint::AppliedPoint,
@@ -151,7 +151,14 @@ fn sample_commands() -> Vec<Command> {
     .chain(super::history_samples::sample_grace_commands())
     .chain(super::availability_samples::sample_availability_commands())
     .chain(super::team_samples::sample_team_commands())
+    .chain([Command::Emit { ns: sample_namespace(), emit: Box::new(sample_emit()), keep_ms: 165_000 }])
     .collect()
+}
+
+fn sample_emit() -> Emit {
+    let to = EmitRecipients { rooms: vec![sample_room()], users: vec![sample_user()], sids: Vec::new() };
+    let except = EmitRecipients { sids: vec![sample_session_epoch().sid], ..EmitRecipients::default() };
+    Emit { targets: EmitTargets { to: Some(to), except }, json: r#"["notice",1]"#.to_owned() }
 }
 
 fn sample_broadcast() -> Broadcast {
@@ -177,6 +184,7 @@ fn socket_state_values_match_golden_files() {
         "state_broadcast",
         vec![StoredBroadcast { position, until, ns: sample_namespace(), broadcast: sample_broadcast() }],
     );
+    check_golden_body("state_emit_targets", vec![sample_emit().targets]);
     check_golden_body("state_broadcast_totals", vec![BroadcastTotals { bytes: 4096, floor, due: until }]);
 }
 

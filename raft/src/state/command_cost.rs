@@ -122,7 +122,7 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
         | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. } | DeleteReactions { .. }
         | RemoveReactions { .. } | ChangeSocket { .. } | Broadcast { .. } | PostDirect { .. } | SetRoomData { .. }
         | PostEdit { .. } | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) | Mute { .. }
-        | Unmute { .. } | SetProfiles { .. } | HideHistory { .. } | ChangeRoomData { .. } => None,
+        | Unmute { .. } | SetProfiles { .. } | HideHistory { .. } | ChangeRoomData { .. } | Emit { .. } => None,
 
         Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | DeclareLimits(_) | ChangeLimits { .. }
         | SetLevel(_) | SetExpected { .. } | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy

@@ -81,6 +81,7 @@ impl State {
             Command::Shift { seen, ms } => self.apply_clock_shift(*seen, *ms),
             Command::ChangeSocket { by, change } => self.apply_socket_change(by, change, effects),
             Command::Broadcast { ns, broadcast, keep_ms } => self.store_broadcast(ns, broadcast, *keep_ms, effects),
+            Command::Emit { ns, emit, keep_ms } => self.store_emit(ns, emit, *keep_ms, effects),
             Command::Edit { by, room, message, text, fields } => {
                 self.edit_message(by, room, *message, text, fields, effects)
             }

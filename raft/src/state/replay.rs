@@ -36,7 +36,7 @@ use super::{
     session::Session,
 };
 use crate::{
-    command::{Broadcast, MessageChange, Namespace, Position, Room, RoomEntry, UserChange, UserEvent},
+    command::{Broadcast, Emit, MessageChange, Namespace, Position, Room, RoomEntry, UserChange, UserEvent},
     keys::Table,
 };
 
@@ -65,6 +65,9 @@ pub struct Replay {
     pub broadcasts: Vec<(Position, Broadcast)>,
     /// Position of the last broadcast that went to one of the session's rooms, but excluded the session.
     pub skipped: Option<Position>,
+    /// Emits that may be for the session, which also depends on its rights. Their targets list only the rooms that the
+    /// session was subscribed to at the time.
+    pub emits: Vec<(Position, Emit)>,
 }
 
 /// The part of a replay that does not come from room entries. It is empty below level 8.
@@ -257,7 +260,7 @@ impl ReplayBuilder<'_> {
                 changed_rooms.push((room, changes, since_first_subscribed));
             }
         }
-        state.replay_broadcasts(session, offset, seam, &mut self.budget, &mut self.replay)?;
+        self.add_broadcasts(subscriptions)?;
 
         // Edits, reactions and member events use what is left, and are omitted room by room.
         for (room, changes, range) in changed_rooms {

@@ -40,9 +40,10 @@ pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
 }
 
 fn handle_extension_request(node: &Node, request: extension::Request) -> extension::Response {
-    match request {
-        extension::Request::Connects => extension::Response::Connects(node.sessions.connects_in_progress()),
-    }
+    extension::Response::Count(match request {
+        extension::Request::Connects => node.sessions.connects_in_progress(),
+        extension::Request::EmitReceivers { ns, targets } => node.chat.seats.emit_receivers(&ns, &targets).len(),
+    })
 }
 
 async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {

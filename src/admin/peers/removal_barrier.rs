@@ -1,6 +1,6 @@
 //! Ensures that revoking a user's access has taken effect on all nodes before the request returns.
 //!
-//! Emits and relayed events bypass the log, so a lagging node could otherwise deliver later ones to the removed user.
+//! Volatile emits and relayed events bypass the log, so a lagging node could otherwise deliver later ones to the removed user.
 
 use std::time::Duration;
 

@@ -26,6 +26,7 @@ use crate::{
         },
     },
     session::{offsets::EventEncodings, seat::Seat},
+    socketio::EncodedEvent,
 };
 
 impl Chat {
@@ -37,7 +38,7 @@ impl Chat {
         replay: &Replay,
         notices: &ReplayNotices,
     ) -> Vec<EventEncodings> {
-        let Replay { entries, changes, marks, broadcasts, skipped: last_skipped_broadcast, .. } = replay;
+        let Replay { entries, changes, marks, broadcasts, emits, skipped: last_skipped_broadcast, .. } = replay;
         let mut readable_cache: HashMap<Room, bool> = HashMap::new();
         let mut may_read = |room: &Room| {
             let is_allowed = || self.access_facts(seat, room).is_some_and(|facts| facts.has_right(Action::Read));
@@ -99,14 +100,25 @@ impl Chat {
                 self.encoder.encode_room_change(room, data.changed, data.json.as_deref(), history),
             ));
         }
-        events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.encode_broadcast(*at, event))));
+        let offset_event = |at: Position| client.recovery.then(|| (at, self.encoder.encode_offset_only(at)));
+        let has_offset_argument = !broadcasts.is_empty() && self.hub.has_offset_argument(seat.ns.as_str());
+        for (at, broadcast) in broadcasts {
+            if has_offset_argument {
+                events.push((*at, self.encoder.encode_broadcast(*at, broadcast)));
+            } else {
+                events.push((*at, EncodedEvent::broadcast(&broadcast.json, &broadcast.attachments, None).into()));
+                events.extend(offset_event(*at));
+            }
+        }
+        for (at, emit) in emits {
+            if emit.targets.include(&seat.holder.sid, &seat.user, &mut may_read) {
+                events.push((*at, EventEncodings::of_emit(&emit.json)));
+            }
+            events.extend(offset_event(*at));
+        }
 
         // Move the client's offset past the member notices, and past the broadcasts that excluded it.
-        if client.recovery
-            && let Some(at) = last_member_notice.max(*last_skipped_broadcast)
-        {
-            events.push((at, self.encoder.encode_offset_only(at)));
-        }
+        events.extend(last_member_notice.max(*last_skipped_broadcast).and_then(offset_event));
 
         events.sort_by_key(|(position, _)| *position);
         events.into_iter().map(|(_, event)| event).collect()
@@ -132,10 +144,15 @@ impl Chat {
     }
 
     fn encode_member_notice(&self, room: &Room, at: Position, notice: &MemberNotice) -> EventEncodings {
+        let profiles = self.seats.profiles;
         match notice {
-            MemberNotice::Presence { user, online, seen } => server_events::presence(room, user, *online, *seen).into(),
+            MemberNotice::Presence { user, online, seen } => {
+                server_events::presence(room, user, *online, profiles.last_seen(*seen)).into()
+            }
             MemberNotice::Receipt { user, message } => self.encoder.encode_receipt(room, at, user, *message),
-            MemberNotice::Profile { user, info } => server_events::profile_event(room, user, info.as_deref()).into(),
+            MemberNotice::Profile { user, info } => {
+                server_events::profile_event(room, user, profiles.info(info)).into()
+            }
             MemberNotice::Outdated { members } => server_events::member_count_event(room, *members).into(),
         }
     }

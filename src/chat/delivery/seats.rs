@@ -5,6 +5,7 @@
 //!   written to the seats. They are taken from the effects, never from the state, which runs ahead.
 //! - Only the [player](crate::chat::delivery::player) adds and removes seats, except for [`Seats::evict_all`].
 
+mod emits;
 mod fanout;
 mod hidden_history;
 mod message_changes;
@@ -31,14 +32,14 @@ use prometheus::IntCounter;
 pub use self::fanout::FanoutWriter;
 use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
 use super::{
-    expiry_queue::ExpiryQueue, presence_budget::PresenceBudget, read_barriers::ReadBarriers,
-    typing_throttle::TypingThrottle, user_patterns::UserPatternScope,
+    expiry_queue::ExpiryQueue, presence_budget::PresenceBudget, profile_visibility::ProfileVisibility,
+    read_barriers::ReadBarriers, typing_throttle::TypingThrottle, user_patterns::UserPatternScope,
 };
 use crate::{
     auth::Rights,
     observe::metrics::Metrics,
     session::{Sessions, clients::Clients, offsets::EventEncoder, seat::Seat},
-    socketio::EncodedEvent,
+    socketio::{EncodedEvent, Hub},
 };
 
 /// How long a new seat waits for its socket to claim it.
@@ -64,8 +65,10 @@ pub struct Seats {
     presence: Mutex<PresenceBudget>,
     /// Used to read the room summaries for events. If `None`, events carry no summary.
     store: Option<Store>,
+    hub: Hub,
     /// True if clients receive other users' read marks.
     pub(crate) has_receipts: bool,
+    pub(crate) profiles: ProfileVisibility,
     pub(crate) user_patterns: UserPatternScope,
     pub(crate) read_barriers: ReadBarriers,
 }
@@ -84,18 +87,29 @@ impl Seats {
             expiries: Mutex::default(),
             presence: Mutex::new(PresenceBudget::new(Instant::now())),
             store: None,
+            hub: Hub::default(),
             has_receipts: false,
+            profiles: ProfileVisibility::default(),
             user_patterns: UserPatternScope::Everybody,
             read_barriers: ReadBarriers::default(),
         }
     }
 
     pub(crate) fn with_sessions(self, sessions: &Sessions) -> Self {
-        Self { store: Some(sessions.store.clone()), clients: sessions.clients.clone(), ..self }
+        Self {
+            store: Some(sessions.store.clone()),
+            hub: sessions.hub.clone(),
+            clients: sessions.clients.clone(),
+            ..self
+        }
     }
 
     pub fn with_receipts(self, has_receipts: bool) -> Self {
         Self { has_receipts, ..self }
+    }
+
+    pub(crate) fn with_own_profiles(self, shows_own_profiles: bool) -> Self {
+        Self { profiles: ProfileVisibility { shows_own_profiles }, ..self }
     }
 
     pub(crate) fn with_direct_messages(self, is_enabled: bool) -> Self {

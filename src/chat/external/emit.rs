@@ -1,35 +1,34 @@
 //! Events that an operator or the application sends to sockets on all nodes.
 //!
-//! The event bypasses the log, so a client that is away misses it. A socket receives it once, however many targets
-//! match it. A client that supports recovery would mistake a trailing string argument for its offset, so a `null` is
-//! appended for it.
-
-use std::collections::HashSet;
+//! The event passes through the log, which stores it for clients that recover. Only a volatile one goes straight to the
+//! nodes. A socket receives it once, however many targets match it.
 
 use futures_util::future::join_all;
 use moim_raft::{
     NodeId,
-    command::{Namespace, Room, Sid, User},
+    command::{Command, Emit, EmitRecipients, EmitTargets, Namespace, Position, Room, Sid, User},
     internal, level,
+    propose::TEXT_BYTES_MAX,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, value::RawValue};
 
+use super::commit_change::ExternalChangeError;
 use crate::{
     chat::{
         Chat,
         wire::{
             names::{self, UncheckedName, main_namespace},
-            refusal::ChatRefusal,
+            refusal::{ChatRefusal, EMIT_TOO_LARGE},
             server_events,
         },
     },
     json::readable_json,
-    peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+    peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse, extension},
     protocol::reserved_names,
     session::offsets::EventEncodings,
-    socketio::EncodedEvent,
+    workarounds::recovery_offset,
     workers::operator_request::{Recipients, WorkerEmit},
 };
 
@@ -64,7 +63,7 @@ pub struct EmitRequest {
     /// The event's arguments, which can be any JSON.
     #[serde(default)]
     args: Vec<Box<RawValue>>,
-    /// If true, a busy socket may miss the event. Otherwise the event waits in the socket's queue.
+    /// If true, the event is not stored, and a socket that is busy or disconnected misses it.
     #[serde(default)]
     volatile: bool,
 }
@@ -90,9 +89,9 @@ fn excludes_nobody(except: &Option<EmitExceptions>) -> bool {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Emitted")]
 pub struct EmitResponse {
-    /// Number of sockets that the event was sent to.
+    /// Number of connected sockets that the event was sent to.
     pub sockets: usize,
-    /// Nodes that did not respond, or were still resuming their clients after an upgrade in place.
+    /// Nodes whose sockets are not counted, because they did not respond. Those sockets miss only a volatile event.
     pub unreachable: Vec<String>,
 }
 
@@ -114,7 +113,7 @@ impl EmitRequest {
     }
 
     /// # Errors
-    /// If the request has no targets, too many or conflicting ones, or an empty or reserved event name.
+    /// If the request has no targets, too many or conflicting ones, an empty or reserved event name, or is too large.
     pub fn check(&self) -> Result<(), ChatRefusal> {
         self.check_with(reserved_names::is_server_only_event)
     }
@@ -123,6 +122,7 @@ impl EmitRequest {
     /// which only the application knows.
     pub(crate) fn for_workers(self) -> Result<WorkerEmit, ChatRefusal> {
         self.check_with(reserved_names::is_reserved_for_workers)?;
+        let json = self.event_json();
         let except = self.except.unwrap_or_default();
         if !self.users.is_empty() || !except.users.is_empty() {
             return Err(ChatRefusal::invalid_request("the sockets of workers have no users; specify rooms or sids"));
@@ -131,13 +131,11 @@ impl EmitRequest {
             rooms: rooms.iter().map(Room::to_string).collect(),
             sids: sids.iter().map(Sid::to_string).collect(),
         };
-        let args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg));
-        let packet: Vec<_> = [server_events::to_raw_json(&self.event)].into_iter().chain(args).collect();
         Ok(WorkerEmit {
             to: (!self.all).then(|| recipients(&self.rooms, &self.sids)),
             except: recipients(&except.rooms, &except.sids),
             ns: self.ns,
-            json: server_events::to_raw_json(&packet).get().to_owned(),
+            json,
             volatile: self.volatile,
         })
     }
@@ -164,6 +162,11 @@ impl EmitRequest {
                 "except can list at most {EMIT_TARGETS_MAX} rooms, users and sids"
             )));
         }
+        // A worker's room is stored under two names.
+        let bytes = 2 * self.targets().bytes() + self.event_json().len();
+        if bytes > TEXT_BYTES_MAX && !self.volatile {
+            return Err(EMIT_TOO_LARGE);
+        }
         match &*self.event {
             "" => Err(ChatRefusal::invalid_request("event is empty: give the name that clients listen to")),
             name if is_reserved(name) => Err(ChatRefusal::invalid_request(format!("the event {name:?} is reserved"))),
@@ -171,38 +174,26 @@ impl EmitRequest {
         }
     }
 
-    pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
-        self.check()?;
-        self.args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg)).collect();
+    /// Sends a request that has passed [`Self::check`].
+    pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ExternalChangeError> {
         self.canonicalize_names(chat);
+        if self.volatile || !chat.store.cluster_supports(level::STORED_EMITS) {
+            return Ok(self.send_without_storing(chat).await);
+        }
+        let targets = self.targets();
+        let emit = Box::new(Emit { targets: targets.clone(), json: self.event_json() });
+        let command = Command::Emit { ns: self.ns.clone(), emit, keep_ms: chat.hub.retention_ms() };
+        let position = chat.commit_external_change(command).await?.position;
+        Ok(count_on_all_nodes(chat, |node| count_receivers(chat, node, position, &self.ns, &targets)).await)
+    }
+
+    async fn send_without_storing(mut self, chat: &Chat) -> EmitResponse {
         // Older nodes do not append the `null` for their clients, so until all are upgraded, every client gets it.
         let has_older_nodes = !chat.store.cluster_supports(level::OFFSET_RESTORE);
-        if has_older_nodes && self.encode_event().with_trailing_null().is_some() {
+        if has_older_nodes && recovery_offset::ends_in_string(self.event_json().as_bytes()) {
             self.args.push(server_events::to_raw_json(&Value::Null));
         }
-
-        let live = chat.store.read(internal::live_nodes).into_iter();
-        let sends = live.map(|node| {
-            let emit = self.clone();
-            async move {
-                let sockets = if node.id == chat.store.node() {
-                    Some(emit.send_locally(chat))
-                } else {
-                    emit.send_to_node(chat, node.id).await
-                };
-                sockets.ok_or(node.info.name)
-            }
-        });
-
-        let mut sockets = 0;
-        let mut unreachable = Vec::new();
-        for result in join_all(sends).await {
-            match result {
-                Ok(count) => sockets += count,
-                Err(name) => unreachable.push(name),
-            }
-        }
-        Ok(EmitResponse { sockets, unreachable })
+        count_on_all_nodes(chat, |node| self.send_to_node(chat, node)).await
     }
 
     fn canonicalize_names(&mut self, chat: &Chat) {
@@ -220,45 +211,72 @@ impl EmitRequest {
         canonicalize(&mut self.rooms, &mut self.users);
     }
 
-    /// Like [`Self::send_locally`], but on another node. Returns `None` if the node does not respond.
-    async fn send_to_node(self, chat: &Chat, node: NodeId) -> Option<usize> {
-        let response =
-            peer::send_peer_request(&chat.store, node, &PeerRequest::Emit(JsonText::of(&self)), PEER_QUERY_TIMEOUT)
-                .await?;
+    /// Like [`Self::send_locally`], but on any node. Returns `None` if the node does not respond.
+    async fn send_to_node(&self, chat: &Chat, node: NodeId) -> Option<usize> {
+        if node == chat.store.node() {
+            return Some(self.send_locally(chat));
+        }
+        let request = PeerRequest::Emit(JsonText::of(self));
+        let response = peer::send_peer_request(&chat.store, node, &request, PEER_QUERY_TIMEOUT).await?;
         if let PeerResponse::Emitted { sockets } = response { Some(sockets) } else { None }
     }
 
-    /// Sends the event to the target sockets on this node, and returns their number.
-    pub fn send_locally(self, chat: &Chat) -> usize {
-        let mut seats: Vec<_> = if self.all {
-            chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect()
-        } else {
-            chat.seats.by_rooms_users_or_sids(&self.ns, &self.rooms, &self.users, &self.sids)
-        };
-        if let Some(EmitExceptions { rooms, users, sids }) = &self.except {
-            let excepted = chat.seats.by_rooms_users_or_sids(&self.ns, rooms, users, sids);
-            let excepted: HashSet<&Sid> = excepted.iter().map(|seat| &seat.holder.sid).collect();
-            seats.retain(|seat| !excepted.contains(&seat.holder.sid));
-        }
-
-        let plain = self.encode_event();
-        // The event has no offset. Clients that expect one get the trailing `null` instead.
-        let with_offset = plain.with_trailing_null().unwrap_or_else(|| plain.clone());
-        let event = EventEncodings { with_offset, plain };
+    /// Sends the event to the target sockets on this node, without storing it, and returns their number.
+    pub fn send_locally(&self, chat: &Chat) -> usize {
+        let seats = chat.seats.emit_receivers(&self.ns, &self.targets());
+        let event = EventEncodings::of_emit(&self.event_json());
         for seat in &seats {
             let event = seat.choose_event_encoding(&event);
             if self.volatile {
                 seat.write_volatile(event);
             } else {
-                // A seat that cannot accept the event closes itself. Its client reconnects and recovers, but misses
-                // this event.
+                // A seat that cannot accept the event closes itself.
                 _ = seat.write_unlogged(event);
             }
         }
         seats.len()
     }
 
-    fn encode_event(&self) -> EncodedEvent {
-        EncodedEvent::new(&self.event, &self.args.iter().map(|arg| &**arg).collect::<Vec<_>>())
+    fn targets(&self) -> EmitTargets {
+        let to = EmitRecipients { rooms: self.rooms.clone(), users: self.users.clone(), sids: self.sids.clone() };
+        let EmitExceptions { rooms, users, sids } = self.except.clone().unwrap_or_default();
+        EmitTargets { to: (!self.all).then_some(to), except: EmitRecipients { rooms, users, sids } }
     }
+
+    /// `["name", args…]`.
+    fn event_json(&self) -> String {
+        let args = self.args.iter().map(|arg| readable_json(arg.get()).unwrap_or_else(|| arg.clone()));
+        let packet: Vec<_> = [server_events::to_raw_json(&self.event)].into_iter().chain(args).collect();
+        server_events::to_raw_json(&packet).get().to_owned()
+    }
+}
+
+/// Adds up the sockets of all live nodes. `count` returns `None` for a node that does not respond.
+async fn count_on_all_nodes<F: Future<Output = Option<usize>>>(
+    chat: &Chat,
+    count: impl Fn(NodeId) -> F,
+) -> EmitResponse {
+    let nodes = chat.store.read(internal::live_nodes);
+    let counts = join_all(nodes.iter().map(|node| count(node.id))).await;
+    let silent = nodes.into_iter().zip(&counts).filter(|(_, count)| count.is_none());
+    EmitResponse {
+        sockets: counts.iter().flatten().sum(),
+        unreachable: silent.map(|(node, _)| node.info.name).collect(),
+    }
+}
+
+/// Waits until a node has delivered the emit at `position`, so that nothing the sender does next can overtake it.
+async fn count_receivers(
+    chat: &Chat,
+    node: NodeId,
+    position: Position,
+    ns: &Namespace,
+    targets: &EmitTargets,
+) -> Option<usize> {
+    if node == chat.store.node() {
+        return Some(chat.seats.emit_receivers(ns, targets).len());
+    }
+    peer::send_peer_request(&chat.store, node, &PeerRequest::AwaitPlay(position), PEER_QUERY_TIMEOUT).await?;
+    let request = extension::Request::EmitReceivers { ns: ns.clone(), targets: targets.clone() };
+    extension::count(&chat.store, node, &request, PEER_QUERY_TIMEOUT).await
 }

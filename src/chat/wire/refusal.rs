@@ -92,6 +92,8 @@ pub const UNREADABLE_KEYS_REFUSAL: ChatRefusal = retryable(
     "unavailable",
     "the keys that tokens are signed with cannot be read now; the token before it stays in use",
 );
+pub const EMIT_TOO_LARGE: ChatRefusal =
+    permanent("too_large", "an event and its recipients must be smaller than 1 MiB");
 pub const RELAYED_TOO_LARGE: ChatRefusal =
     permanent("too_large", "a relayed event, which is not stored, must be smaller than 64 KiB");
 

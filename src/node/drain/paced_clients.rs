@@ -127,8 +127,7 @@ fn poll_connects_in_progress(sessions: &Sessions, node: NodeId) -> BoxStream<'_,
         if node == sessions.store.node() {
             return Some(sessions.connects_in_progress());
         }
-        let response = extension::send(&sessions.store, node, &extension::Request::Connects, PEER_QUERY_TIMEOUT).await;
-        response.map(|extension::Response::Connects(connects)| connects)
+        extension::count(&sessions.store, node, &extension::Request::Connects, PEER_QUERY_TIMEOUT).await
     };
     let first_delay = Duration::ZERO;
     let reports = stream::unfold(first_delay, move |delay| async move {

@@ -56,7 +56,8 @@ pub fn emit_presence_changes(node: &Node, before: &OnlineUsers, played: Position
 fn emit_presence(node: &Node, ns: &Namespace, user: &User, is_online: bool) {
     let (rooms, profile) =
         node.store.read(|state| (state.rooms_notified_of_presence(ns, user), state.profile(ns, user)));
-    let last_seen = if is_online { None } else { profile.and_then(|profile| profile.seen) };
+    let last_seen =
+        if is_online { None } else { node.chat.seats.profiles.last_seen(profile.and_then(|profile| profile.seen)) };
     for room in rooms {
         let event = server_events::presence(&room, user, is_online, last_seen);
         // A write fails only if the seat is gone.

@@ -1,14 +1,19 @@
-//! Sends a handler's broadcast to all nodes: as a one-way notice, or through the log if its namespace stores events.
+//! Sends a handler's broadcast to all nodes: through the log, which stores it for clients that recover, or as a
+//! one-way notice if it is volatile or too large.
 //!
 //! A broadcast that cannot reach the other nodes is not delivered locally either. The reason is logged, because
 //! handlers usually drop the error.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
 
 use moim_raft::{
     Store,
     command::{self, Broadcast, Command, Namespace},
     level,
+    propose::TEXT_BYTES_MAX,
     state::State,
 };
 use socketioxide::BroadcastError;
@@ -34,16 +39,14 @@ impl PeerAdapter {
         let Some(store) = self.hub.store() else { return self.broadcast_local(packet, opts) };
         // A broadcast that names a chat room by mistake is still sent. The error is reported afterwards.
         let mistargeted_room = self.find_mistargeted_chat_room(store, &opts);
-        match self.stored_broadcast_command(store, &packet, &opts) {
-            Some(command) => {
-                // Every node delivers it when it plays the command, including this one.
-                store.propose_and_wait(command).await.map_err(|why| self.report_broadcast_failure(why.why()))?;
-            }
-            None => {
-                self.send_to_peers(store, &packet, &opts)
-                    .map_err(|PeerSendError(why)| self.report_broadcast_failure(&why))?;
-                self.broadcast_local(packet, opts)?;
-            }
+        let is_delivered = match self.broadcast_to_store(store, &packet, &opts) {
+            Some(broadcast) => self.store_broadcast(store, broadcast).await?,
+            None => false,
+        };
+        if !is_delivered {
+            self.send_to_peers(store, &packet, &opts)
+                .map_err(|PeerSendError(why)| self.report_broadcast_failure(&why))?;
+            self.broadcast_local(packet, opts)?;
         }
         let Some(room) = mistargeted_room else { return Ok(()) };
         Err(self.report_broadcast_failure(&format!(
@@ -52,11 +55,27 @@ impl PeerAdapter {
         )))
     }
 
-    /// The command that stores a broadcast in the log, or `None` if it should not be stored.
-    fn stored_broadcast_command(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
+    /// Writes a broadcast to the log. Every node delivers it when it plays the command, including this one. Returns false
+    /// if it is too large, and only a placeholder was stored.
+    async fn store_broadcast(&self, store: &Store, mut broadcast: Broadcast) -> Result<bool, BroadcastError> {
+        let fits = broadcast.bytes() <= TEXT_BYTES_MAX;
+        if !fits && store.cluster_supports(level::STORED_EMITS) {
+            broadcast.json.clear();
+            broadcast.attachments.clear();
+        }
+        let Some(ns) = Namespace::new(self.local.path().as_str()) else { return Ok(false) };
+        let command = Command::Broadcast { ns, broadcast: Box::new(broadcast), keep_ms: self.hub.retention_ms() };
+        let applied = store.propose_and_wait(command).await.map_err(|why| self.report_broadcast_failure(why.why()))?;
+        self.hub.record_broadcast(applied.position);
+        Ok(fits)
+    }
+
+    /// The broadcast as the log stores it, or `None` if it should not be stored.
+    fn broadcast_to_store(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Broadcast> {
         let is_transient = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
-        let retention = self.event_retention?;
-        if is_transient || !store.cluster_supports(level::STORED_BROADCASTS) {
+        // Older nodes append the offset to every stored broadcast.
+        let needed_level = if self.has_offset_argument { level::STORED_BROADCASTS } else { level::STORED_EMITS };
+        if is_transient || !store.cluster_supports(needed_level) {
             return None;
         }
 
@@ -73,12 +92,31 @@ impl PeerAdapter {
         }
 
         let PeerEvent { json, attachments } = PeerEvent::from_packet(packet).ok()?;
-        let broadcast = Box::new(Broadcast { rooms, except, json, attachments });
-        Some(Command::Broadcast {
-            ns: Namespace::new(self.local.path().as_str())?,
-            broadcast,
-            keep_ms: retention.as_millis() as u64,
-        })
+        Some(Broadcast { rooms, except, json, attachments })
+    }
+
+    /// Delivers a stored broadcast to the local sockets that are in its rooms now, other than the `skipped` ones.
+    pub(super) fn deliver_stored(&self, broadcast: &Broadcast, skipped: &BTreeSet<command::Sid>) {
+        let Broadcast { rooms, except, json, attachments } = broadcast.clone();
+        // As in the log, a socket's sid always selects it, even if it has left the room of that name.
+        let sockets_named = |name: &str| self.ids.internal_socket_id(name.parse().ok()?);
+        let mut sockets: HashSet<_> = rooms.iter().filter_map(|room| sockets_named(room)).collect();
+        let selection = SocketSelection { all: rooms.is_empty(), rooms, except, one: None };
+        sockets.extend(self.local.sockets(selection.into_options()));
+        for socket in skipped.iter().filter_map(|sid| sockets_named(sid.as_str())) {
+            sockets.remove(&socket);
+        }
+
+        let packet = PeerEvent { json, attachments }.into_packet(self.ns());
+        if let Some(limit) = self.hub.queue_limit() {
+            limit.count_packet_or_cut(&packet, &self.transports_of_sockets(sockets.iter().copied().collect()));
+        }
+        for socket in sockets {
+            // No offset may follow an event that was not queued. After the cut, the client gets it in its replay.
+            if self.local.broadcast(packet.clone(), BroadcastOptions::new(socket)).is_err() {
+                self.transports_of_sockets(vec![socket]).iter().for_each(|transport| transport.cut());
+            }
+        }
     }
 
     fn send_to_peers(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Result<(), PeerSendError> {

@@ -7,12 +7,18 @@ mod incoming_requests;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, OnceLock, Weak},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use futures_util::future::join_all;
-use moim_raft::{NodeId, Store, command};
+use moim_raft::{
+    NodeId, Store,
+    command::{self, Position},
+};
 use parking_lot::Mutex;
 use socketioxide::socket::Sid;
 use socketioxide_core::Str;
@@ -32,8 +38,8 @@ use crate::{
 #[derive(Clone, Default)]
 pub struct Hub(Arc<AdapterHubInner>);
 
-/// Returns how long a namespace's broadcasts are stored, or `None` if they are not.
-pub type BroadcastRetentionLookup = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
+/// Tells whether a namespace's stored broadcasts carry their offset as an extra argument.
+pub type OffsetArgumentLookup = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 #[derive(Default)]
 struct AdapterHubInner {
@@ -44,7 +50,11 @@ struct AdapterHubInner {
     /// Weak, because adapters hold the hub.
     adapters: Mutex<HashMap<Str, Weak<PeerAdapter>>>,
     ack_collectors: AckCollectors,
-    event_retention: Option<BroadcastRetentionLookup>,
+    /// How long broadcasts are stored for disconnected clients.
+    retention: Duration,
+    has_offset_argument: Option<OffsetArgumentLookup>,
+    /// Position of the last broadcast that this node has stored, or zero.
+    last_broadcast: AtomicU64,
     lifetimes: SocketLifetimes,
     work: JobTracker,
     server_side: OnceLock<ServerSideEmitHandlers>,
@@ -57,13 +67,15 @@ impl Hub {
         store: Store,
         queue_limit: SendQueueLimit,
         served: ServedNamespaces,
-        event_retention: BroadcastRetentionLookup,
+        retention: Duration,
+        has_offset_argument: OffsetArgumentLookup,
     ) -> Self {
         Self(Arc::new(AdapterHubInner {
             store: Some(store),
             queue_limit: Some(queue_limit),
             served,
-            event_retention: Some(event_retention),
+            retention,
+            has_offset_argument: Some(has_offset_argument),
             ..AdapterHubInner::default()
         }))
     }
@@ -203,8 +215,32 @@ impl Hub {
         self.0.store.as_ref()
     }
 
-    pub fn keeps_events(&self, ns: &str) -> Option<Duration> {
-        self.0.event_retention.as_ref()?(ns)
+    /// How long broadcasts are stored for disconnected clients, in milliseconds.
+    pub fn retention_ms(&self) -> u64 {
+        self.0.retention.as_millis() as u64
+    }
+
+    /// True if the namespace's stored broadcasts end in their offset, as in Socket.IO. Otherwise a `moim:offset` follows.
+    pub fn has_offset_argument(&self, ns: &str) -> bool {
+        self.0.has_offset_argument.as_ref().is_some_and(|lookup| lookup(ns))
+    }
+
+    pub(super) fn record_broadcast(&self, position: Position) {
+        self.0.last_broadcast.fetch_max(position.0, Relaxed);
+    }
+
+    /// Like [`Hub::request_from_nodes`], for a request that must not overtake this node's stored broadcasts. Otherwise
+    /// a socket could leave a room, or be disconnected, before it gets the event that announces this.
+    pub(super) async fn request_after_broadcasts(
+        &self,
+        targets: TargetNodes,
+        request: PeerRequest,
+    ) -> Vec<(NodeId, PeerResponse)> {
+        let last_broadcast = self.0.last_broadcast.load(Relaxed);
+        if last_broadcast > 0 {
+            self.request_from_nodes(targets, PeerRequest::AwaitPlay(Position(last_broadcast))).await;
+        }
+        self.request_from_nodes(targets, request).await
     }
 
     /// Waits for a session's earlier sockets to finish, both here and on the node that last held it.

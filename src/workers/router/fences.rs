@@ -119,7 +119,7 @@ impl Router {
         if self.has_recovery() { PROBE_INTERVAL_WITH_RECOVERY } else { PROBE_INTERVAL }
     }
 
-    pub(super) fn has_recovery(&self) -> bool {
+    pub fn has_recovery(&self) -> bool {
         self.tables.links.values().any(|link| link.hello.recovery_ms.is_some())
     }
 

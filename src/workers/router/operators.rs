@@ -38,6 +38,7 @@ impl Router {
                 JsonText::of(&self.list_sockets(filter, *with_rooms, after.as_deref(), *limit, node_name))
             }
             OperatorRequest::Emit(emit) => JsonText::of(&self.emit_for_operator(emit)),
+            OperatorRequest::CountReceivers(emit) => JsonText::of(&self.receivers_of(emit).len()),
             OperatorRequest::Disconnect { sid, reconnect } => JsonText::of(&self.disconnect_sid(sid, *reconnect)),
         }
     }
@@ -123,12 +124,16 @@ impl Router {
         })
     }
 
-    fn emit_for_operator(&mut self, WorkerEmit { ns, to, except, json, volatile }: &WorkerEmit) -> usize {
+    fn receivers_of(&self, WorkerEmit { ns, to, except, .. }: &WorkerEmit) -> BTreeSet<SocketId> {
         let selected = match to {
             Some(recipients) => self.select_recipients(ns, recipients),
             None => self.tables.sockets.in_rooms(ns.as_str(), &[]).into_iter().collect(),
         };
-        let ids = &selected - &self.select_recipients(ns, except);
+        &selected - &self.select_recipients(ns, except)
+    }
+
+    fn emit_for_operator(&mut self, emit @ WorkerEmit { json, volatile, .. }: &WorkerEmit) -> usize {
+        let ids = self.receivers_of(emit);
         let event = EncodedEvent::broadcast(json, &[], None);
         // Seats listed in `half_full` slow a worker down. No worker sent this event, so undo any additions.
         let half_full_before = self.half_full.len();

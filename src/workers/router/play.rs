@@ -152,8 +152,7 @@ impl Router {
         } else {
             self.tables.sockets.in_rooms(ns, &broadcast.rooms)
         };
-        // An empty broadcast is the placeholder for one that is too large for the log.
-        if ids.is_empty() || broadcast.json.is_empty() {
+        if ids.is_empty() || broadcast.is_placeholder() {
             return;
         }
         let encoder = self.node.encoder().clone();

@@ -145,3 +145,26 @@ test(
     });
   }),
 );
+
+test(
+  "without user-info, nothing that users presented earlier reaches others",
+  withTeam({ settings: { "user-info": "info", "presence.grace": "100ms" } }, async ({ cluster, login, post }) => {
+    const [node] = cluster.nodes;
+    const ada = await login("ada", { info: "Private" });
+    await ada.ok("join", room);
+    ada.close();
+    await post("/v1/users/ada/profile", { info: "Backend" });
+    delete cluster.settings["user-info"];
+    await cluster.restart(node);
+
+    const [live, away] = [await login("bob"), await login("cy")];
+    for (const client of [live, away]) await client.ok("join", room);
+    await whileAway(away, () => post("/v1/users/ada/profile", { info: null }));
+    for (const client of [live, away]) {
+      const [{ user, info = null }] = await client.next("moim:profile");
+      assert.deepEqual([user, info], ["ada", null]);
+      assert.equal((await infosOf(client)).ada, undefined);
+      assert.doesNotMatch(client.raw.join(), /Private|"seen"/);
+    }
+  }),
+);

@@ -5,6 +5,7 @@ import { CHROMIUM, startBrowser } from "../harness/browser.mjs";
 import { adminOf, moim } from "../harness/cli.mjs";
 import { Client } from "../harness/client.mjs";
 import { openDashboard } from "../harness/dashboard.mjs";
+import { change } from "../harness/export.mjs";
 import { http } from "../harness/http.mjs";
 import { eventually } from "../harness/wait.mjs";
 import { withWorkers } from "./support/harness.mjs";
@@ -118,37 +119,44 @@ for (const recovery of [undefined, { skipMiddlewares: false }]) {
         await eventually("the status has the five events", async () => (await events()) === 5);
       });
 
-      await step("an emit reaches each selected socket once, without a write to the log", async () => {
-        const { position } = await get("/v1/cluster?consistency=linearizable");
-        const emits = [
-          [{ rooms: ["lobby", 7], sids: [ada.id] }, [ada, bob, eve]],
-          [{ rooms: [7], except: { sids: [ada.id] } }, [bob]],
-          [{ rooms: [dan.id] }, [dan]],
-          [{ all: true, except: { rooms: ["lobby"] }, volatile: true }, [dan]],
-          [{ rooms: ["nowhere"] }, []],
-          [{ ns: "/doc/1", rooms: ["lobby"] }, [doc]],
-          [{ all: true }, clients],
-        ];
-        for (const [index, [selection, receivers]] of emits.entries()) {
-          const { json } = await post("/v1/emit", { ...selection, event: "message", args: [index, "text"] });
-          assert.deepEqual(json, { ok: true, sockets: receivers.length, unreachable: [] });
-        }
-        for (const client of [...clients, doc]) {
-          const expected = emits.flatMap(([, receivers], index) =>
-            receivers.includes(client) ? [["message", index, "text"]] : [],
-          );
-          await client.received("message", expected.length);
-          assert.deepEqual(client.events, expected);
-        }
-        assert.equal((await get("/v1/cluster?consistency=linearizable")).position, position);
-        for (const wrong of [
-          { users: ["ada"] },
-          { all: true, event: "disconnect" },
-          { all: true, event: "moim:offset" },
-          {},
-        ])
-          assert.equal((await post("/v1/emit", { event: "notice", ...wrong })).status, 400);
-      });
+      await step(
+        "an emit reaches each selected socket once, and is written to the log only with recovery",
+        async () => {
+          const { position } = await get("/v1/cluster?consistency=linearizable");
+          const emits = [
+            [{ rooms: ["lobby", 7], sids: [ada.id] }, [ada, bob, eve]],
+            [{ rooms: [7], except: { sids: [ada.id] } }, [bob]],
+            [{ rooms: [dan.id] }, [dan]],
+            [{ all: true, except: { rooms: ["lobby"] }, volatile: true }, [dan]],
+            [{ rooms: ["nowhere"] }, []],
+            [{ ns: "/doc/1", rooms: ["lobby"] }, [doc]],
+            [{ all: true }, clients],
+          ];
+          for (const [index, [selection, receivers]] of emits.entries()) {
+            const { json } = await post("/v1/emit", { ...selection, event: "message", args: [index, "text"] });
+            assert.deepEqual(json, { ok: true, sockets: receivers.length, unreachable: [] });
+          }
+          for (const client of [...clients, doc]) {
+            const expected = emits.flatMap(([, receivers], index) =>
+              receivers.includes(client) ? [["message", index, "text"]] : [],
+            );
+            await client.received("message", expected.length);
+            // With recovery, a stored event ends in its offset.
+            assert.deepEqual(
+              client.events.map((event) => (recovery ? event.slice(0, 3) : event)),
+              expected,
+            );
+          }
+          assert.equal((await get("/v1/cluster?consistency=linearizable")).position !== position, Boolean(recovery));
+          for (const wrong of [
+            { users: ["ada"] },
+            { all: true, event: "disconnect" },
+            { all: true, event: "moim:offset" },
+            {},
+          ])
+            assert.equal((await post("/v1/emit", { event: "notice", ...wrong })).status, 400);
+        },
+      );
 
       await step("a socket whose connection is cut comes back, and a disconnected one does not", async () => {
         assert.equal((await post(`/v1/sids/${bob.id}/disconnect`, { reconnect: true })).status, 200);
@@ -257,5 +265,30 @@ test(
       await page.click("#confirm-do");
       await client.hasHistory("new", "io server disconnect");
     });
+  }),
+);
+
+test(
+  "a worker's client recovers the emits that it missed, also from while no worker ran",
+  withWorkers({ nodes: 3 }, async ({ app, cluster }) => {
+    const [first, second] = cluster.nodes;
+    const emit = (body, value) => change(second, "/v1/emit", { ...body, event: "notice", args: [value] });
+    const config = { recovery: { skipMiddlewares: false } };
+    const worker = await app.start("rooms", config);
+    const ada = await enter(app, first, ["lobby", 7]);
+    await emit({ rooms: ["lobby"] }, "live");
+    await ada.received("notice");
+
+    await ada.drop();
+    await emit({ rooms: ["lobby", 7] }, "rooms");
+    await emit({ sids: [ada.id] }, "sid");
+    await emit({ rooms: ["lobby"], except: { sids: [ada.id] } }, "excluded");
+    await emit({ rooms: ["lobby"], volatile: true }, "volatile");
+    await worker.term();
+    await emit({ all: true }, "without a worker");
+    await app.start("rooms", config);
+    await ada.reconnect();
+    assert.equal(ada.socket.recovered, true);
+    assert.deepEqual(await ada.received("notice", 4), ["live", "rooms", "sid", "without a worker"]);
   }),
 );

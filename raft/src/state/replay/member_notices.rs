@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    command::{Position, Room, Stamp, User},
+    command::{Position, Room, Stamp, User, UserInfo},
     level,
     state::{State, room::conversation_visibility::DELETED_USER, session::Session},
 };
@@ -36,10 +36,10 @@ pub enum MemberNotice {
     Outdated {
         members: u64,
     },
-    /// `info` is the JSON that others now see of the user.
+    /// The user's `info` has changed to this.
     Profile {
         user: User,
-        info: Option<String>,
+        info: UserInfo,
     },
 }
 
@@ -167,7 +167,7 @@ impl NoticeCollector<'_> {
 
     fn add_profile(&mut self, room: MissedRoom, user: &User, at: Position) {
         if self.was_announced(room, user, at) {
-            let info = self.state.public_info(&self.session.ns, user);
+            let info = self.state.user_info(&self.session.ns, user);
             self.add_if_missed(room, at, MemberNotice::Profile { user: user.clone(), info });
         }
     }

@@ -336,6 +336,7 @@ impl State {
         for table in [Table::History, Table::MemberEvents, Table::Deletions] {
             self.oldest_cache.invalidate(&keys::room_entries_key_prefix(table, ns, room));
         }
+        self.kv.delete(&keys::audience_row_key(ns, keys::Audience::ChatRoom(room)));
         self.online_counts.forget(ns, room);
         self.delete_trimmed_authors(ns, room);
         self.delete_import_rows(ns, room);

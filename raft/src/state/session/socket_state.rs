@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::Session;
 use crate::{
     command::{Effect, Namespace, Position, Refusal, Reply, SessionEpoch, Sid, SocketChange},
-    keys,
+    keys::{self, Audience},
     state::{State, decode_state_value_or_panic},
 };
 
@@ -59,9 +59,9 @@ impl State {
             return;
         }
         self.put_row(key, &(room, self.position));
-        let mut record = self.audience_record(&session.ns, Some(room)).unwrap_or_default();
+        let mut record = self.audience_record(&session.ns, Audience::SocketRoom(room)).unwrap_or_default();
         record.sockets += 1;
-        self.put_or_delete_audience(&session.ns, Some(room), &record);
+        self.put_or_delete_audience(&session.ns, Audience::SocketRoom(room), &record);
     }
 
     /// Removes a session from a socket room. Returns the position of the last broadcast that it received there, if any.
@@ -69,9 +69,9 @@ impl State {
         let key = keys::socket_room_key(&session.sid, room);
         let (_room, joined): (String, Position) = self.get_row(&key)?;
         self.kv.delete(&key);
-        let mut record = self.audience_record(&session.ns, Some(room))?;
+        let mut record = self.audience_record(&session.ns, Audience::SocketRoom(room))?;
         record.sockets -= 1;
-        self.put_or_delete_audience(&session.ns, Some(room), &record);
+        self.put_or_delete_audience(&session.ns, Audience::SocketRoom(room), &record);
         (record.last > joined).then_some(record.last)
     }
 
@@ -103,6 +103,10 @@ impl State {
 
     /// True if a session is in this socket room. As in Socket.IO, each is also in the room named after its sid.
     pub fn has_socket_room(&self, ns: &Namespace, room: &str) -> bool {
-        self.audience_has_sessions(ns, Some(room), &self.audience_record(ns, Some(room)).unwrap_or_default())
+        self.audience_has_sessions(
+            ns,
+            Audience::SocketRoom(room),
+            &self.audience_record(ns, Audience::SocketRoom(room)).unwrap_or_default(),
+        )
     }
 }

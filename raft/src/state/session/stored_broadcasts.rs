@@ -1,12 +1,12 @@
-//! Stored broadcasts: application handlers' events, kept for disconnected clients. Added in level 5.
+//! Stored broadcasts: events of applications and backends, kept for disconnected clients.
 //!
-//! An *audience* is a socket room, a single sid, or all sessions of a namespace. A broadcast is stored once, and
-//! indexed under each of its audiences.
+//! A broadcast is stored once, and indexed under each of its [audiences](Audience). An [`Emit`] is stored in the same
+//! way, with its targets in a row of their own.
 //!
 //! Invariants:
 //! - Each audience's index is complete above that audience's *floor*, its newest removed broadcast. A busy room
 //!   therefore does not prevent the clients of a quiet one from recovering.
-//! - An audience has a record only while it has a session.
+//! - An audience has a record only while it has a session. A chat room keeps it as long as the room exists.
 //! - Every broadcast and every session end removes the oldest broadcasts that have expired or exceed
 //!   [`STORED_BROADCAST_BYTES_MAX`].
 
@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Session;
 use crate::{
-    command::{Broadcast, Effect, Namespace, Position, Refusal, Reply, Sid, Stamp},
-    keys::{self, Table},
+    command::{Broadcast, Effect, Emit, EmitRecipients, EmitTargets, Namespace, Position, Refusal, Reply, Sid, Stamp},
+    keys::{self, Audience, Table},
     state::{State, decode_state_value_or_panic},
 };
 
@@ -27,10 +27,6 @@ const BROADCAST_ROW_OVERHEAD_BYTES: u64 = 64;
 /// Maximum number of expired broadcasts that one command removes.
 const BROADCAST_EXPIRY_BATCH: usize = 1000;
 const TOTALS_ROW: &str = "broadcasts";
-
-/// The name of a socket room or a sid, or [`WHOLE_NAMESPACE`].
-type BroadcastAudience<'a> = Option<&'a str>;
-const WHOLE_NAMESPACE: BroadcastAudience<'static> = None;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AudienceRecord {
@@ -69,13 +65,20 @@ impl BroadcastTotals {
     }
 }
 
-fn broadcast_audiences(broadcast: &Broadcast) -> impl Iterator<Item = BroadcastAudience<'_>> {
-    let whole_namespace: Option<BroadcastAudience> = broadcast.rooms.is_empty().then_some(WHOLE_NAMESPACE);
-    broadcast.rooms.iter().map(|room| Some(room.as_str())).chain(whole_namespace)
+/// `targets` are those of an emit.
+fn audiences<'a>(broadcast: &'a Broadcast, targets: Option<&'a EmitTargets>) -> Vec<Audience<'a>> {
+    match targets.and_then(|targets| targets.to.as_ref()) {
+        Some(EmitRecipients { rooms, users, sids }) => {
+            let sids = sids.iter().map(|sid| Audience::SocketRoom(sid.as_str()));
+            rooms.iter().map(Audience::ChatRoom).chain(users.iter().map(Audience::User)).chain(sids).collect()
+        }
+        None if broadcast.rooms.is_empty() => vec![Audience::Namespace],
+        None => broadcast.rooms.iter().map(|room| Audience::SocketRoom(room)).collect(),
+    }
 }
 
-fn stored_broadcast_bytes(broadcast: &Broadcast) -> u64 {
-    BROADCAST_ROW_OVERHEAD_BYTES + broadcast.bytes() as u64
+fn stored_bytes(broadcast: &Broadcast, targets: Option<&EmitTargets>) -> u64 {
+    BROADCAST_ROW_OVERHEAD_BYTES + (broadcast.bytes() + targets.map_or(0, EmitTargets::bytes)) as u64
 }
 
 impl State {
@@ -86,9 +89,37 @@ impl State {
         keep_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
+        self.store_for_audiences(ns, broadcast.clone(), None, keep_ms);
+        // Even a broadcast that is stored for nobody may reach sockets that have no session, or have just joined.
+        effects.push(Effect::Broadcast { ns: ns.clone(), broadcast: Box::new(broadcast.clone()) });
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::state) fn store_emit(
+        &mut self,
+        ns: &Namespace,
+        emit: &Emit,
+        keep_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let event =
+            Broadcast { rooms: Vec::new(), except: Vec::new(), json: emit.json.clone(), attachments: Vec::new() };
+        self.store_for_audiences(ns, event, Some(&emit.targets), keep_ms);
+        effects.push(Effect::Emit { ns: ns.clone(), emit: Box::new(emit.clone()) });
+        Ok(Reply::Done)
+    }
+
+    /// Stores nothing if no audience has a session.
+    fn store_for_audiences(
+        &mut self,
+        ns: &Namespace,
+        broadcast: Broadcast,
+        targets: Option<&EmitTargets>,
+        keep_ms: u64,
+    ) {
         let position = self.position;
         let mut has_recipients = false;
-        for audience in broadcast_audiences(broadcast) {
+        for audience in audiences(&broadcast, targets) {
             let record = self.audience_record(ns, audience).unwrap_or_default();
             let is_named_twice = record.last == position;
             if is_named_twice {
@@ -100,16 +131,19 @@ impl State {
                 has_recipients = true;
             }
         }
-        if has_recipients {
-            let until = self.clock.saturating_add(keep_ms);
-            let stored = StoredBroadcast { position, until, ns: ns.clone(), broadcast: broadcast.clone() };
-            self.put_new_row(keys::broadcast_row_key(position), &stored);
-            let mut totals = self.broadcast_totals().unwrap_or_default();
-            totals.bytes += stored_broadcast_bytes(broadcast);
-            self.trim_broadcasts(totals);
-            effects.push(Effect::Broadcast { ns: stored.ns, broadcast: Box::new(stored.broadcast) });
+        if !has_recipients {
+            return;
         }
-        Ok(Reply::Done)
+
+        let mut totals = self.broadcast_totals().unwrap_or_default();
+        totals.bytes += stored_bytes(&broadcast, targets);
+        let until = self.clock.saturating_add(keep_ms);
+        let stored = StoredBroadcast { position, until, ns: ns.clone(), broadcast };
+        self.put_new_row(keys::broadcast_row_key(position), &stored);
+        if let Some(targets) = targets {
+            self.put_new_row(keys::emit_targets_key(position), targets);
+        }
+        self.trim_broadcasts(totals);
     }
 
     /// Removes the oldest broadcasts while they are expired or exceed the size limit, and stores the totals.
@@ -122,8 +156,7 @@ impl State {
             if !totals.needs_trim(self.clock, removed) {
                 break;
             }
-            self.remove_broadcast(&oldest);
-            totals.bytes -= stored_broadcast_bytes(&oldest.broadcast);
+            totals.bytes -= self.remove_broadcast(&oldest);
             totals.floor = oldest.position;
             removed += 1;
         }
@@ -136,28 +169,40 @@ impl State {
         later.next().map(|(_, value)| decode_state_value_or_panic(&value))
     }
 
-    fn remove_broadcast(&mut self, StoredBroadcast { position, ns, broadcast, .. }: &StoredBroadcast) {
+    /// The targets of the broadcast at this position, if it is an emit.
+    pub(in crate::state) fn emit_targets(&self, position: Position) -> Option<EmitTargets> {
+        self.get_row(&keys::emit_targets_key(position))
+    }
+
+    /// Returns the number of bytes that this frees.
+    fn remove_broadcast(&mut self, StoredBroadcast { position, ns, broadcast, .. }: &StoredBroadcast) -> u64 {
+        let targets = self.emit_targets(*position);
         self.kv.delete(&keys::broadcast_row_key(*position));
-        for audience in broadcast_audiences(broadcast) {
+        if targets.is_some() {
+            self.kv.delete(&keys::emit_targets_key(*position));
+        }
+        for audience in audiences(broadcast, targets.as_ref()) {
             self.kv.delete(&keys::audience_index_key(ns, audience, *position));
             if let Some(record) = self.audience_record(ns, audience) {
                 self.put_row(keys::audience_row_key(ns, audience), &AudienceRecord { floor: *position, ..record });
             }
         }
+        stored_bytes(broadcast, targets.as_ref())
     }
 
     /// Deletes the records of audiences whose last session was this one, and trims the broadcasts.
     pub(super) fn delete_empty_audiences(&mut self, session: &Session) {
         let totals = self.broadcast_totals();
-        self.delete_audience_if_empty(&session.ns, Some(session.sid.as_str()));
+        self.delete_audience_if_empty(&session.ns, Audience::SocketRoom(session.sid.as_str()));
         if let Some(totals) = totals {
-            // Only a broadcast creates the record of a whole namespace, so without totals there is none.
-            self.delete_audience_if_empty(&session.ns, WHOLE_NAMESPACE);
+            // Only a broadcast creates the record of a namespace or a user, so without totals there is none.
+            self.delete_audience_if_empty(&session.ns, Audience::Namespace);
+            self.delete_audience_if_empty(&session.ns, Audience::User(&session.user));
             self.trim_broadcasts(totals);
         }
     }
 
-    fn delete_audience_if_empty(&mut self, ns: &Namespace, audience: BroadcastAudience) {
+    fn delete_audience_if_empty(&mut self, ns: &Namespace, audience: Audience) {
         if let Some(record) = self.audience_record(ns, audience) {
             self.put_or_delete_audience(ns, audience, &record);
         }
@@ -167,11 +212,7 @@ impl State {
         self.get_row(&keys::meta_row_key(TOTALS_ROW))
     }
 
-    pub(in crate::state) fn audience_record(
-        &self,
-        ns: &Namespace,
-        audience: BroadcastAudience,
-    ) -> Option<AudienceRecord> {
+    pub(in crate::state) fn audience_record(&self, ns: &Namespace, audience: Audience) -> Option<AudienceRecord> {
         self.get_row(&keys::audience_row_key(ns, audience))
     }
 
@@ -179,7 +220,7 @@ impl State {
     pub(super) fn put_or_delete_audience(
         &mut self,
         ns: &Namespace,
-        audience: BroadcastAudience,
+        audience: Audience,
         record: &AudienceRecord,
     ) -> bool {
         let has_sessions = self.audience_has_sessions(ns, audience, record);
@@ -191,16 +232,14 @@ impl State {
         has_sessions
     }
 
-    pub(super) fn audience_has_sessions(
-        &self,
-        ns: &Namespace,
-        audience: BroadcastAudience,
-        record: &AudienceRecord,
-    ) -> bool {
+    pub(super) fn audience_has_sessions(&self, ns: &Namespace, audience: Audience, record: &AudienceRecord) -> bool {
         let is_session = |sid: Sid| self.session(&sid).is_some_and(|session| session.ns == *ns);
+        let has_row = |prefix: &[u8]| self.kv.scan(prefix).next().is_some();
         match audience {
-            Some(room_or_sid) => record.sockets > 0 || Sid::parse(room_or_sid).is_some_and(is_session),
-            None => self.kv.scan(&keys::namespace_key_prefix(Table::UserSessions, ns)).next().is_some(),
+            Audience::Namespace => has_row(&keys::namespace_key_prefix(Table::UserSessions, ns)),
+            Audience::SocketRoom(name) => record.sockets > 0 || Sid::parse(name).is_some_and(is_session),
+            Audience::ChatRoom(room) => self.room(ns, room).is_some(),
+            Audience::User(user) => has_row(&keys::per_user_key(Table::UserSessions, ns, user)),
         }
     }
 }

@@ -97,12 +97,7 @@ impl State {
                 self.apply_socket_change(&session.epoch(), change, effects)
             }
             WorkerOperation::Broadcast { ns, broadcast, keep_ms } => {
-                let reply = self.store_broadcast(ns, broadcast, *keep_ms, effects);
-                // A broadcast that reaches no session has no effect yet, but sockets without a session need it too.
-                if effects.is_empty() {
-                    effects.push(Effect::Broadcast { ns: ns.clone(), broadcast: Box::new(broadcast.clone()) });
-                }
-                reply
+                self.store_broadcast(ns, broadcast, *keep_ms, effects)
             }
             WorkerOperation::Noop => Ok(Reply::Done),
         }

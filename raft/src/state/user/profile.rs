@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     command::{
-        ClusterEventKind, Effect, Namespace, Position, Refusal, Reply, SessionEpoch, Stamp, TokenTimes, User,
+        ClusterEventKind, Effect, Namespace, Position, Refusal, Reply, SessionEpoch, Stamp, TokenTimes, User, UserInfo,
         token_times::TokenAge,
     },
     keys::{self, Table},
@@ -141,10 +141,14 @@ impl State {
         effects: &mut Vec<Effect>,
         change: impl FnOnce(&mut Self),
     ) {
-        let before = self.public_info(ns, user);
+        let before = self.user_info(ns, user);
         change(self);
-        let info = self.public_info(ns, user);
-        if info == before || !self.cluster_supports(level::OPERATOR_PROFILES) {
+        let info = self.user_info(ns, user);
+        // The state does not know the nodes' settings, so it announces every change that some node could show.
+        let shows_own_info = true;
+        if info.visible(shows_own_info) == before.visible(shows_own_info)
+            || !self.cluster_supports(level::OPERATOR_PROFILES)
+        {
             return;
         }
         let rooms = self.rooms_notified_of_presence(ns, user);
@@ -156,9 +160,9 @@ impl State {
         }
     }
 
-    /// The JSON that others see of a user.
-    pub(in crate::state) fn public_info(&self, ns: &Namespace, user: &User) -> Option<String> {
-        self.operator_profile(ns, user).or_else(|| Some(self.profile(ns, user)?.info).filter(|info| info != "null"))
+    pub fn user_info(&self, ns: &Namespace, user: &User) -> UserInfo {
+        let own = self.profile(ns, user).map(|profile| profile.info);
+        UserInfo::new(self.operator_profile(ns, user), own)
     }
 
     pub(crate) fn operator_profile(&self, ns: &Namespace, user: &User) -> Option<String> {

@@ -1,6 +1,6 @@
 //! Tests of the socket rooms, socket data and stored broadcasts of application handlers.
 
-use moim_raft::command::{Broadcast, SocketChange};
+use moim_raft::command::{Broadcast, Emit, EmitRecipients, EmitTargets, SocketChange};
 
 use super::*;
 
@@ -34,6 +34,18 @@ impl StateTestDriver {
         };
         let command = Command::Broadcast { ns: test_ns(), broadcast: Box::new(broadcast), keep_ms: BROADCAST_KEEP_MS };
         self.apply(command).position
+    }
+
+    fn store_emit(&mut self, to: EmitRecipients) -> Position {
+        let targets = EmitTargets { to: Some(to), except: EmitRecipients::default() };
+        let emit = Box::new(Emit { targets, json: "1".into() });
+        self.apply(Command::Emit { ns: test_ns(), emit, keep_ms: BROADCAST_KEEP_MS }).position
+    }
+
+    fn replayed_emits(&self, by: &SessionEpoch, offset: Position) -> Result<Vec<Position>, ReplayRefusalReason> {
+        let session = self.state.session(&by.sid).unwrap();
+        let replay = self.state.replay(&session, offset, self.state.position(), LARGE_REPLAY_LIMIT)?;
+        Ok(replay.emits.into_iter().map(|(position, _)| position).collect())
     }
 
     fn replayed_broadcasts(&self, by: &SessionEpoch, offset: Position) -> Result<Vec<String>, ReplayRefusalReason> {
@@ -148,4 +160,43 @@ fn no_socket_or_broadcast_row_outlives_the_sessions() {
     s.stamp += BROADCAST_KEEP_MS + 1;
     s.apply(Command::Close(ada));
     assert_eq!(s.state.pairs().filter(|(key, _)| key[0] >= FIRST_SOCKET_OR_BROADCAST_TABLE).count(), 0);
+}
+
+fn to_room(room: &str) -> EmitRecipients {
+    EmitRecipients { rooms: vec![test_room(room)], ..EmitRecipients::default() }
+}
+
+fn to_user(user: &str) -> EmitRecipients {
+    EmitRecipients { users: vec![test_user(user)], ..EmitRecipients::default() }
+}
+
+#[test]
+fn a_socket_room_gets_no_emit_for_the_chat_room_or_user_of_its_name() {
+    let mut s = StateTestDriver::new();
+    let ada = s.open_session("ada", "ada");
+    s.apply(Command::Enter { by: ada.clone(), room: test_room("oak") });
+    let eve = s.open_socket_in_rooms("eve", &["oak", "ada"]);
+    let emits = [s.store_emit(to_room("oak")), s.store_emit(to_user("ada"))];
+    assert_eq!(s.replayed_emits(&ada, ZERO_OFFSET).unwrap(), emits);
+    assert_eq!(s.replayed_emits(&eve, ZERO_OFFSET), Ok(Vec::new()));
+}
+
+#[test]
+fn an_expired_emit_refuses_only_the_replays_that_lack_it_and_leaves_no_row() {
+    for to in [to_room("oak"), to_user("ada")] {
+        let mut s = StateTestDriver::new();
+        let ada = s.open_session("ada", "ada");
+        s.apply(Command::Enter { by: ada.clone(), room: test_room("oak") });
+        let eve = s.open_session("eve", "eve");
+        let old = s.store_emit(to.clone());
+        s.stamp += BROADCAST_KEEP_MS + 1;
+        let new = s.store_emit(to);
+        assert_eq!(s.replayed_emits(&ada, ZERO_OFFSET), Err(ReplayRefusalReason::Trimmed));
+        assert_eq!(s.replayed_emits(&ada, old), Ok(vec![new]));
+        assert_eq!(s.replayed_emits(&eve, ZERO_OFFSET), Ok(Vec::new()));
+
+        s.stamp += BROADCAST_KEEP_MS + 1;
+        s.apply(Command::Close(ada));
+        assert_eq!(s.state.pairs().filter(|(key, _)| key[0] >= FIRST_SOCKET_OR_BROADCAST_TABLE).count(), 0);
+    }
 }

@@ -97,7 +97,7 @@ pub fn format_effect(effect: &Effect) -> String {
         Effect::ReceiptsSwitched { room, members, .. } => format!("to {room}: receipts switch at {members} members"),
         Effect::Down { node, incarnation } => format!("n{node}/{incarnation} is down"),
         Effect::Up { node, incarnation } => format!("n{node}/{incarnation} is up"),
-        Effect::SocketRooms { .. } | Effect::Broadcast { .. } => format!("{effect:?}"),
+        Effect::SocketRooms { .. } | Effect::Broadcast { .. } | Effect::Emit { .. } => format!("{effect:?}"),
         Effect::Draining { node, draining: true } => format!("n{node} drains"),
         Effect::Draining { node, draining: false } => format!("n{node} drains no longer"),
         Effect::Presence { user, rooms: notified, online, .. } => {

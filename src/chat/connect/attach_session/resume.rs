@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use moim_raft::{
     command::{Position, SessionEpoch, User},
-    state::{MemberNotice, Session, State, replay::ReplayNotices},
+    state::{
+        MemberNotice, Session, State,
+        replay::{ReplayNotices, ReplayRefusalReason},
+    },
 };
 use tokio::time::timeout;
 
@@ -116,6 +119,9 @@ impl ChatRecovery<'_> {
         let budget = chat.budget_of(&seat.user);
         let (missed, mut notices) = budget
             .read_state(&chat.store, |state| chat.sessions.read_replay(state, seat, offset, chat.seats.has_receipts))?;
+        if missed.broadcasts.iter().any(|(_, broadcast)| broadcast.is_placeholder()) {
+            return Err(ReplayRefusalReason::TooLong.into());
+        }
         if self.client.offset.as_deref().is_some_and(offsets::is_marked) {
             budget.read_state(&chat.store, |state| replace_presence_notices(state, seat, offset, &mut notices));
         }

@@ -33,9 +33,11 @@ impl Seats {
             Effect::Entry { ns, room, entry } => self.play_room_entry(&ns, &room, &entry, fanout),
             Effect::Expired { ns, room, floor } => self.queue_expiry(ns, room, floor),
             Effect::Presence { ns, user, rooms, online, seen } => {
-                self.play_presence(&ns, rooms, &user, online, seen, fanout)
+                self.play_presence(&ns, rooms, &user, online, self.profiles.last_seen(seen), fanout)
             }
-            Effect::Profile { ns, user, rooms, info } => self.play_profile(&ns, rooms, &user, info.as_deref(), fanout),
+            Effect::Profile { ns, user, rooms, info } => {
+                self.play_profile(&ns, rooms, &user, self.profiles.info(&info), fanout)
+            }
             Effect::Changed { ns, room, position: changed_at, change } => {
                 self.play_message_change(&ns, &room, changed_at, &change, fanout)
             }
@@ -79,6 +81,7 @@ impl Seats {
             }
             Effect::SocketRooms { sid, rooms, joined } => self.update_socket_rooms(&sid, &rooms, joined),
             Effect::Broadcast { ns, broadcast } => self.play_broadcast(position, &ns, &broadcast, fanout),
+            Effect::Emit { ns, emit } => self.play_emit(&ns, &emit, fanout),
             // Other nodes do not affect these seats, and the player handles changes to this node.
             Effect::Down { .. } | Effect::Up { .. } | Effect::Draining { .. } => {}
         }

@@ -6,7 +6,7 @@ use moim_raft::{
     access::Action,
     command::{Namespace, NodeId, Position, Room, Stamp, User},
     internal,
-    state::{Profile, State},
+    state::State,
 };
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
@@ -133,23 +133,18 @@ impl EventWorker {
             return UserView { nodes: wants_nodes.then(Vec::new), ..UserView::default() };
         }
         let online = state.is_online(ns, user);
+        let last_seen = || state.profile(ns, user).and_then(|profile| profile.seen);
         UserView {
             online,
             nodes: wants_nodes.then(|| node_names_of_user(state, ns, user)),
-            seen: if online { None } else { self.published_profile(state, user).and_then(|profile| profile.seen) },
+            seen: if online { None } else { self.chat.seats.profiles.last_seen(last_seen()) },
             info: self.info_of(state, user),
         }
     }
 
     fn info_of(&self, state: &State, user: &User) -> Option<Box<RawValue>> {
-        let from_token = || self.published_profile(state, user).map(|profile| profile.info);
-        let info = internal::operator_profile(state, &self.seat.ns, user).or_else(from_token)?;
-        readable_json(&info).filter(|info| info.get() != "null")
-    }
-
-    /// The profile from the user's own sessions, which only the `user-info` setting publishes.
-    fn published_profile(&self, state: &State, user: &User) -> Option<Profile> {
-        self.chat.auth.info.is_some().then(|| state.profile(&self.seat.ns, user))?
+        let info = state.user_info(&self.seat.ns, user);
+        readable_json(self.chat.seats.profiles.info(&info)?).filter(|info| info.get() != "null")
     }
 }
 

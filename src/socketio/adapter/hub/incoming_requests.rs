@@ -1,8 +1,9 @@
 //! Handles the broadcasts and requests that arrive from other nodes' adapters.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
+use moim_raft::command::{self, Broadcast};
 use socketioxide::socket::Sid;
 use socketioxide_core::adapter::{BroadcastFlags, Room};
 
@@ -23,6 +24,13 @@ impl Hub {
         }
         if let Err(error) = adapter.broadcast_local(event.into_packet(ns.to_owned()), opts) {
             tracing::debug!(ns, %error, "a broadcast did not reach all sockets");
+        }
+    }
+
+    /// Delivers a broadcast from the log to the local sockets, other than the `skipped` ones.
+    pub(crate) fn deliver_stored(&self, ns: &str, broadcast: &Broadcast, skipped: &BTreeSet<command::Sid>) {
+        if let Some(adapter) = self.adapter(ns) {
+            adapter.deliver_stored(broadcast, skipped);
         }
     }
 
