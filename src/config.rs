@@ -8,6 +8,7 @@
 
 mod backend;
 pub(crate) mod backend_urls;
+pub(crate) mod choices;
 pub(crate) mod cluster_limits;
 #[doc(hidden)]
 pub mod comparison;
@@ -27,7 +28,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use ipnet::IpNet;
 
 use crate::{
-    client,
+    client::{self, accept::origins::LOOPBACK_ORIGINS},
     socketio::service::SocketIoSettings,
     tls::{PortTls, peer::PeerTls},
 };
@@ -81,7 +82,8 @@ pub struct Config {
     pub jwt: Jwt,
     pub hook: Hook,
     pub rights: Rights,
-    /// Origins whose pages may connect; `*` for all.
+    /// Origins whose pages may connect, besides the server's own: `*` for all, `loopback` for those of this machine. The
+    /// default is a placeholder, which stands for `loopback` with [`Auth::Open`], and for `*` with [`Auth::Jwt`].
     pub origins: Vec<String>,
     /// Load balancers that are trusted to report a client's address.
     pub trusted_proxies: Vec<IpNet>,
@@ -126,7 +128,7 @@ pub struct Jwt {
     pub keys: Vec<String>,
     /// True if keys may come from `http://` addresses.
     pub plain_http: bool,
-    /// Accepted values of `iss`. Empty: any.
+    /// Accepted values of `iss`. Empty: any, which is refused if keys come from a URL.
     pub issuer: Vec<String>,
     /// Accepted values of `aud`. Empty: tokens that have an `aud` are refused.
     pub audience: Vec<String>,
@@ -160,7 +162,8 @@ pub struct Hook {
 pub struct Rights {
     /// Namespaces that the session may connect to. Empty: all.
     pub namespaces: Vec<String>,
-    /// Rooms that the session may read and write.
+    /// Rooms that the session may read and write. The default is a placeholder, which stands for `*` with
+    /// [`Auth::Open`]. With the other modes, you must replace it.
     pub rooms: Vec<String>,
     /// Rooms that the session may read.
     pub read: Vec<String>,
@@ -367,6 +370,18 @@ impl Config {
             .map_err(Problem::new)
     }
 
+    /// True if clients on other machines can reach this node, directly or through a balancer.
+    pub(crate) fn is_reachable(&self) -> bool {
+        !self.client.ip().is_loopback() || !self.trusted_proxies.is_empty()
+    }
+
+    pub(crate) fn allowed_origins(&self) -> Result<client::AllowedOrigins, String> {
+        if self.origins == [LOOPBACK_ORIGINS] && !self.is_reachable() {
+            return Ok(client::AllowedOrigins::Loopback);
+        }
+        client::AllowedOrigins::new(&self.origins)
+    }
+
     /// The `host:port` where operators reach this node.
     pub fn admin_address(&self) -> String {
         self.advertise_admin.clone().unwrap_or_else(|| self.admin.to_string())
@@ -378,8 +393,25 @@ impl Config {
         self.ping.interval + self.ping.timeout + self.session.ttl
     }
 
+    /// Fills in the defaults that depend on `auth`.
+    pub(crate) fn fill_access_defaults(&mut self) {
+        if is_unset(&self.origins) {
+            self.origins = match self.auth {
+                Some(Auth::Open) => vec![LOOPBACK_ORIGINS.to_owned()],
+                // The backend identifies clients by cookies, which browsers send from pages of any origin.
+                Some(Auth::Hook) => Vec::new(),
+                Some(Auth::Jwt) | None => vec!["*".to_owned()],
+            };
+        }
+        // Without authentication, anybody can take a member's name, so no room could be private.
+        if is_unset(&self.rights.rooms) && matches!(self.auth, Some(Auth::Open) | None) {
+            self.rights.rooms = vec!["*".to_owned()];
+        }
+    }
+
     /// Fills in defaults that depend on the host and on other settings.
     pub(crate) fn fill_derived_defaults(&mut self) -> Result<(), Problem> {
+        self.fill_access_defaults();
         if self.name.is_empty() {
             let host = host_name().ok_or_else(|| Problem::new("this host has no name; choose one with --name"))?;
             // Nodes on one host need distinct names to form a cluster, and their ports tell them apart.
@@ -393,6 +425,15 @@ impl Config {
         }
         Ok(())
     }
+}
+
+/// The default of a list whose value depends on `auth`. It differs from an empty list, and no text parses into it.
+fn unset_list() -> Vec<String> {
+    vec![String::new()]
+}
+
+pub(crate) fn is_unset(list: &[String]) -> bool {
+    list == unset_list()
 }
 
 fn host_name() -> Option<String> {

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `loaded_settings`, `ports` | opened first: the files that the settings name, and the ports |
 //! | `wiring` | creates the parts of a node from its settings |
+//! | `defaults_check` | keeps a default from taking away what the cluster is using |
 //! | `settings_check` | checks that this node has the same settings as the cluster |
 //! | `retention` | reports and logs when the history limits are lowered |
 //! | `config_summary` | says who can read what with these settings, for `moim config check` |
@@ -21,6 +22,7 @@
 
 mod compaction;
 mod config_summary;
+pub(crate) mod defaults_check;
 pub mod drain;
 mod event_maintenance;
 mod last_backup;

@@ -13,6 +13,7 @@
 //! DATA/addresses     the last good addresses of host names                 address_file
 //! DATA/last-backup   the time of the cluster's last backup                 last_backup_file
 //! DATA/highest-role  whether the node has ever been a spare or a voter     role_file
+//! DATA/served-settings  some settings that the node last served with       served_settings_file
 //! DATA/successor/    a new node that replaces all of this                  data_directory_replacement
 //! DATA/went-back-ID  marks the directory as an old copy                    cluster::rollback
 //! DATA.cluster       beside the directory, to detect its loss              folder_marker
@@ -35,6 +36,8 @@ pub mod last_backup_file;
 pub mod log;
 mod quarantine;
 pub(crate) mod role_file;
+#[doc(hidden)]
+pub mod served_settings_file;
 pub mod snapshot;
 mod sorted_merge;
 pub mod space;

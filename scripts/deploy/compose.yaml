@@ -16,8 +16,7 @@
 # Clients connect to port 3000, with tokens that are signed with jwt.secret. The dashboard is at http://127.0.0.1:3101, and asks for
 # the first line of admin.token.
 #
-# A token without the claim "rooms" can read every room, and old messages are deleted, unless you add settings for that:
-# see src/docs/operate/containers.md.
+# Old messages are deleted, unless you add settings for that: see src/docs/operate/containers.md.
 #
 # The nodes advertise admin addresses that only this machine's own processes reach. So a worker in a container of this file must list
 # all three: MOIM_NODES=node1:3100,node2:3100,node3:3100. With one address, the clients of the other two nodes get no worker.
@@ -30,6 +29,9 @@
 x-settings: &settings
   MOIM_AUTH: jwt
   MOIM_JWT_KEYS: /run/secrets/jwt.secret
+  # Rooms are private: a user gets those in the token, and those that your backend adds. A lone comma is an empty list. If you
+  # upgrade a cluster that had no such line, read src/docs/operate/upgrade.md first.
+  MOIM_RIGHTS_ROOMS: ","
   MOIM_PEER: 0.0.0.0:3200
   MOIM_JOIN: node1:3200,node2:3200,node3:3200
   MOIM_EXPECT: "3"

@@ -12,8 +12,7 @@
 #   kubectl apply -f rollout-policy-kubernetes.yaml
 #   kubectl apply -f kubernetes.yaml
 #
-# A token without the claim "rooms" can read every room, and old messages are deleted, unless you add settings for that:
-# see src/docs/operate/containers.md.
+# Old messages are deleted, unless you add settings for that: see src/docs/operate/containers.md.
 #
 # To deploy a new image or setting, change it here and apply this file again. Without rollout-policy-kubernetes.yaml, a rollout
 # ends the quorum if another pod is down.
@@ -112,6 +111,9 @@ spec:
             # For your own Socket.IO program, see workers-kubernetes.yaml.
             - --auth=jwt
             - --jwt-keys=/etc/moim/jwt.secret
+            # Rooms are private: a user gets those in the token, and those that your backend adds. If you upgrade a cluster that
+            # had no such line, read src/docs/operate/upgrade.md first.
+            - --rights-rooms=
             # Pods with an IPv6 address need [::] in place of each 0.0.0.0, [$(POD_IP)] in place of $(POD_IP), and --client=[::]:3000.
             - --peer=0.0.0.0:3200
             # With a name here, DNS caches would send the other nodes to a replaced pod's old address.

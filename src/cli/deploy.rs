@@ -5,5 +5,6 @@ pub mod deploy_check;
 pub mod drain;
 pub mod drain_progress;
 mod gate_input;
+mod preflight;
 pub mod rolling_restart;
 pub mod upgrade;

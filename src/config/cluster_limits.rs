@@ -44,6 +44,8 @@ pub struct ExplicitDefaults {
     is_grace_given: bool,
     /// True if `origins` was given, with any value.
     pub(crate) has_origins: bool,
+    /// The settings that no source gave. Empty if the sources are not known, as after a rollback.
+    pub(crate) unset: Vec<&'static str>,
 }
 
 impl ExplicitDefaults {
@@ -53,6 +55,7 @@ impl ExplicitDefaults {
             limits: given.map(|(_, limit)| limit).collect(),
             is_grace_given: is_given(GRACE_SETTING),
             has_origins: is_given("origins"),
+            unset: FULL_KEYS.iter().map(|key| key.name).filter(|name| !is_given(name)).collect(),
         }
     }
 }

@@ -102,9 +102,7 @@ impl FullConfig {
         let mut config = Self::default();
         for (name, text) in written {
             let key = keys::find_full(name).map_err(|_| Problem::new(format!("unknown setting \"{name}\"")))?;
-            if *text != (key.show)(&config) {
-                keys::apply_setting(&mut config, key, text, name)?;
-            }
+            keys::apply_setting(&mut config, key, text, name)?;
         }
         Ok(config)
     }
@@ -113,7 +111,7 @@ impl FullConfig {
     pub(crate) fn read_known(written: &BTreeMap<String, String>) -> Self {
         let mut config = Self::default();
         for key in FULL_KEYS {
-            if let Some(text) = written.get(key.name).filter(|text| **text != (key.show)(&config)) {
+            if let Some(text) = written.get(key.name) {
                 _ = (key.set)(&mut config, text);
             }
         }

@@ -69,6 +69,21 @@ impl<C> Key<C> {
         env_var_name(self.name)
     }
 
+    /// The line in a settings file that means the same as a flag with this `value`.
+    pub(crate) fn toml_line(&self, value: &str) -> String {
+        let quoted = |text: &str| toml::Value::from(text).to_string();
+        let is_number = self.kind == "N" && !value.is_empty();
+        let value = if self.many {
+            let items: Vec<_> = value.split(',').filter(|item| !item.is_empty()).map(quoted).collect();
+            format!("[{}]", items.join(", "))
+        } else if self.is_switch() || is_number {
+            value.to_owned()
+        } else {
+            quoted(value)
+        };
+        format!("{} = {value}", self.name)
+    }
+
     /// How changing this setting affects connections that stay open during an upgrade in place.
     #[doc(hidden)]
     pub fn open_connections(&self) -> OpenConnections {
@@ -217,8 +232,8 @@ keys! { in_config {
 } only_in_full_config {
     "path" = "/socket.io", path as url_path "PATH", Recheck, Rule + Broadcast: "Like Socket.IO's path option; /socket.io is always served too";
 } in_config {
-    "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…", Recheck, Rule: "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat matches any number";
-    "origins" = "*", origins as list "ORIGIN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Allowed browser origins, such as https://chat.example; * allows all [default with --auth hook: the server's own; for workers: their cors option]";
+    "namespaces" = "/", namespaces as list "NS,…", Recheck, Rule: "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat matches any number";
+    "origins" = "", origins as list "ORIGIN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Allowed browser origins besides the server's own, such as https://chat.example, loopback for those of the user's machine, or * for all [default: loopback with --auth open, * with jwt, none with hook; for workers: their cors option]";
     "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…", Reconnect, Rule: "Load balancers trusted to report client addresses, such as 10.0.0.0/8";
     "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME", Reconnect, Rule: "Header in which trusted proxies report the client's address";
     "proxy-protocol" = "false", proxy_protocol as switch "true|false", Reconnect, Rule + SetByDev: "Require a PROXY header (version 1 or 2) from trusted proxies";
@@ -226,7 +241,7 @@ keys! { in_config {
     "can" = "react,read", can as abilities "ABILITY,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Optional client abilities: any of edit, delete, react, read, direct and receipts, or all, or none";
     "user-info" = "", user_info as claim_or_none "NAME", Reconnect, Rule + Broadcast: "Token claim or auth hook field to show to other members, along with when the user was last online";
 } only_in_full_config {
-    "text-type" = "any", text_type as text_type "any|string", Stay, Rule: "Type of text that clients may send in messages and edits: any JSON value, or only a string";
+    "text-type" = "string", text_type as text_type "any|string", Stay, Rule: "Type of text that clients may send in messages and edits: any JSON value, or only a string";
 } in_config {
     "tls.cert" = "", tls.cert as path_or_none "FILE", Reconnect, Rule + SetByDev: "PEM certificate chain for the client port; reloaded on change";
     "tls.key" = "", tls.key as path_or_none "FILE", Reconnect, Rule + SetByDev: "Private key for tls.cert";
@@ -239,7 +254,7 @@ keys! { in_config {
 
     "jwt.keys" = "", jwt.keys as list "FILE,…", Recheck, Rule: "Key files (HMAC secret, PEM public keys or JWKS) or https:// JWKS URLs; reloaded on change";
     "jwt.plain-http" = "false", jwt.plain_http as switch "true|false", Stay, Rule: "Allow http:// key URLs; only safe on a trusted network";
-    "jwt.issuer" = "", jwt.issuer as list "NAME,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Accepted token issuers (iss) [default: any]";
+    "jwt.issuer" = "", jwt.issuer as list "NAME,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Accepted token issuers (iss); required if jwt.keys has a URL [default: any]";
     "jwt.audience" = "", jwt.audience as list "NAME,…", Reconnect, Rule + Broadcast: "Accepted token audiences (aud) [default: tokens with an audience are refused]";
     "jwt.leeway" = "30s", jwt.leeway as duration "TIME", Reconnect, Rule + Broadcast: "Clock skew allowed when checking token expiry";
     "jwt.user-claim" = "sub", jwt.user_claim as claim "NAME", Reconnect, Rule: "Claim containing the user name";
@@ -251,8 +266,8 @@ keys! { in_config {
     "hook.headers" = "cookie,authorization", hook.headers as list "NAME,…", Reconnect, Rule + Broadcast: "Client headers forwarded to your backend";
     "hook.timeout" = "3s", hook.timeout as duration "TIME", Stay, Rule: "Timeout for requests to hook.url and backend.url";
     "hook.keep" = "5m", hook.keep as duration "TIME", Reconnect, Rule + Broadcast: "How long a client can reconnect without another hook request";
-    "rights.namespaces" = "", rights.namespaces as list "PATTERN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Allowed namespaces for tokens without a namespaces claim; empty means all [default: all]";
-    "rights.rooms" = "*", rights.rooms as list "PATTERN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Read-write rooms for tokens without a rooms claim; empty means none";
+    "rights.namespaces" = "", rights.namespaces as list "PATTERN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Allowed namespaces for tokens without a namespaces claim; required if namespaces has a pattern, unless --auth is open [default: all]";
+    "rights.rooms" = "", rights.rooms as list "PATTERN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Read-write rooms for tokens without a rooms claim; empty means none, and * all [default: * with --auth open; required with jwt or hook]";
     "rights.read" = "", rights.read as list "PATTERN,…", Reconnect, Rule + Broadcast: "Additional read-only rooms for tokens without a read claim";
     "session.ttl" = "120s", session.ttl as duration "TIME", Stay, NoRule: "How long a disconnected session is kept";
     "node.timeout" = "5s", node.timeout as duration "TIME", Stay, NoRule: "Time until an unresponsive node is declared down; a killed node takes a third of this";
@@ -297,7 +312,7 @@ keys! { in_config {
     "log.format" = "text", log.format as log_format "text|json", Stay, NoRule: "Log format";
 } only_in_full_config {
     "backend.url" = "", backend.url as text "URL", Stay, Rule: "URL that receives backend.check and backend.forward events";
-    "backend.check" = "", backend.check as list "EVENT,…", Stay, Rule + Broadcast + PermissiveDefault: "Events that your backend allows, refuses or changes first: any of message, edit, react and join";
+    "backend.check" = "", backend.check as list "EVENT,…", Stay, Rule + Broadcast + PermissiveDefault: "Events that your backend allows, refuses or changes first: any of message, edit, react and join. With message, also list edit and react, unless can omits them";
     "backend.forward" = "", backend.forward as list "EVENT,…", Stay, Rule + Broadcast: "Events that your backend handles; its response is the client's ack";
     "backend.secret-file" = "", backend.secret_file as list "FILE,…", Stay, Rule: "Secret from \"moim token secret\" for signing requests to backend.url and webhook.url; reloaded on change. Each file adds a signature";
     "backend.headers-file" = "", backend.headers_file as path_or_none "FILE", Stay, Rule: "Headers sent to backend.url, hook.url and webhook.url, one per line, such as \"Authorization: Bearer TOKEN\"; reloaded on change";
@@ -392,6 +407,8 @@ pub(super) fn default_config() -> FullConfig {
     for key in FULL_KEYS {
         (key.set)(&mut config, key.default).expect("a test parses every default");
     }
+    config.origins = super::unset_list();
+    config.rights.rooms = super::unset_list();
     config
 }
 

@@ -10,7 +10,7 @@ use toml::{
 };
 
 use super::{
-    Auth, Config, ExplicitDefaults, FullConfig,
+    Config, ExplicitDefaults, FullConfig,
     keys::{self, FULL_KEYS, FullKey, Key},
     value,
 };
@@ -140,7 +140,8 @@ impl Settings {
             let text = user_file::unquoted(&text);
             if text.is_empty() && key.has_role(keys::Role::PermissiveDefault) {
                 return Err(Problem::new(format!(
-                    "{name} is empty, and its default is permissive: set a value, or unset the variable"
+                    "{name} is empty, and its default is permissive: set a value, or unset the variable. An empty list is \
+                     written as a lone comma"
                 )));
             }
             if !text.is_empty() {
@@ -203,16 +204,9 @@ impl Settings {
         Ok((config, origins))
     }
 
-    /// Returns the settings without filling in derived defaults or checking their consistency. It only applies the two
-    /// rules that depend on a value's source, which concern the `join` and `origins` settings.
-    pub(crate) fn into_unchecked(mut self) -> Result<FullConfig, Problem> {
+    /// Returns the settings without filling in derived defaults or checking their consistency.
+    pub(crate) fn into_unchecked(self) -> Result<FullConfig, Problem> {
         self.refuse_empty_join()?;
-        let is_origins_setting_given = self.origin("origins").is_some();
-        if self.config.auth == Some(Auth::Hook) && !is_origins_setting_given {
-            // The backend identifies clients by cookies, which browsers send from pages of any origin, so by default
-            // only the server's own pages may connect.
-            self.config.origins.clear();
-        }
         Ok(self.config)
     }
 

@@ -169,17 +169,6 @@ impl Config {
                 "hook.timeout must be longer than 0s, or nobody could connect".into(),
             )?;
         }
-        if self.auth == Some(Auth::Jwt)
-            && let Some(pattern) = self.namespaces.iter().find(|name| name.contains('{'))
-        {
-            ensure(
-                !self.rights.namespaces.is_empty(),
-                format!(
-                    "the namespaces of {pattern} are for different clients, so set --rights-namespaces to those that a \
-                     token without a \"namespaces\" claim may use (\"*\" is a wildcard)"
-                ),
-            )?;
-        }
         Ok(())
     }
 

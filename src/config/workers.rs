@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{ExplicitDefaults, FullConfig};
+use crate::client::accept::origins::LOOPBACK_ORIGINS;
 
 /// What `*` expands to.
 const ALL_NAMESPACES: [&str; 2] = ["/", "/{*name}"];
@@ -47,7 +48,7 @@ impl FullConfig {
 
     /// True if `origins` is unset, so that the workers' `cors` option applies.
     pub(crate) fn program_decides_origins(&self, defaults: &ExplicitDefaults) -> bool {
-        !defaults.has_origins && self.origins == Self::default().origins
+        !defaults.has_origins && (self.origins == ["*"] || self.origins == [LOOPBACK_ORIGINS])
     }
 
     pub(super) fn check_worker_settings(&self) -> Result<(), String> {

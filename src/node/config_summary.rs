@@ -107,6 +107,7 @@ fn describe_abilities(config: &FullConfig, auth: Auth) -> String {
 pub fn config_warnings(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<String> {
     let mut warnings = config.warnings_with(defaults);
     warnings.extend(Authenticator::open(config).iter().flat_map(Authenticator::key_file_warnings));
+    warnings.extend(super::defaults_check::pending_notices(config, defaults));
     warnings
 }
 

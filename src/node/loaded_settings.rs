@@ -68,7 +68,7 @@ impl LoadedSettings {
         }
         let hooks = EventHooks::open(config, &credentials).map_err(Problem::new)?;
         let webhook = Webhook::open(config, &credentials).map_err(Problem::new)?;
-        let origins = AllowedOrigins::new(&config.origins).map_err(Problem::new)?;
+        let origins = config.allowed_origins().map_err(Problem::new)?;
         let proxies = config.proxies()?;
         let operators = Operators::open(config.admin_tokens_file.as_deref()).map_err(Problem::new)?;
         let tls = TlsOfPorts {
@@ -84,7 +84,7 @@ impl LoadedSettings {
 }
 
 /// Collects the namespaces of the chat, the application's handlers and the workers, and checks for conflicts.
-fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedNamespaces, String> {
+pub(super) fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedNamespaces, String> {
     let chat_namespaces = config.chat_namespaces();
     let worker_namespaces = config.worker_namespaces();
     let in_process = || handlers.app_handlers().served_namespaces(&chat_namespaces);

@@ -4,7 +4,7 @@ use std::{env, path::Path};
 
 use super::Error;
 use crate::config::{
-    Auth, Config, ExplicitDefaults, FullConfig, Problem, Settings, backend_urls,
+    Auth, Config, ExplicitDefaults, FullConfig, Problem, Settings, backend_urls, is_unset,
     keys::{FULL_KEYS, FullKey},
 };
 
@@ -25,7 +25,7 @@ impl FullConfig {
         Ok(settings_from_env()?.into_unchecked()?)
     }
 
-    /// Validates settings that an application has built in code, and narrows the default `origins` for cookie auth.
+    /// Validates settings that an application has built in code, and fills in the defaults that depend on `auth`.
     ///
     /// # Errors
     /// If a setting is missing or invalid. The error names it, and says how to fix it.
@@ -36,13 +36,12 @@ impl FullConfig {
                  client, for development; `Auth::Jwt` checks signed tokens; `Auth::Hook` asks your backend",
             ));
         }
-        if self.auth == Some(Auth::Hook)
-            && self.origins == Self::default().origins
-            && backend_urls::forwards_browser_credentials(self)
+        // Without cookies, a page from another origin has nothing to authenticate with.
+        if self.auth == Some(Auth::Hook) && is_unset(&self.origins) && !backend_urls::forwards_browser_credentials(self)
         {
-            // Clients that authenticate with cookies may only come from the server's own origin.
-            self.origins.clear();
+            self.origins = vec!["*".to_owned()];
         }
+        self.fill_access_defaults();
         self.check()
     }
 }
@@ -56,7 +55,7 @@ fn settings_from_env() -> Result<Settings, Problem> {
 /// The settings that the environment explicitly sets to their default. Errors are left to [`Config::from_env`], because
 /// an application may not use the environment.
 pub fn explicit_defaults_from_env() -> ExplicitDefaults {
-    settings_from_env().map(|settings| settings.explicit_defaults()).unwrap_or_default()
+    settings_from_env().unwrap_or_default().explicit_defaults()
 }
 
 /// Rewrites command-line flags in an error message as config fields: `--jwt-keys` becomes `jwt.keys`.

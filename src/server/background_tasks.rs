@@ -15,7 +15,12 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     admin,
     chat::delivery::player,
-    node::{Node, retention::RetentionLogger, settings_check::ClusterLimitsChecker},
+    node::{
+        Node,
+        defaults_check::{DefaultsCheck, record_served_settings},
+        retention::RetentionLogger,
+        settings_check::ClusterLimitsChecker,
+    },
     observe::status_log::ClusterStatusLogger,
     peer::{self, PeerNotice},
     session::namespace_registration::{register_namespace, register_unserved_fallback},
@@ -43,9 +48,13 @@ impl Node {
         plays: mpsc::Receiver<Play>,
         mut bus: mpsc::Receiver<Bytes>,
         io: SocketIo,
+        defaults_check: Arc<DefaultsCheck>,
     ) -> Error {
         _ = self.store.started().wait_for(|started| *started).await;
         _ = timeout(CLUSTER_LEVEL_TIMEOUT, self.wait_for_cluster_level()).await;
+        if let Err(refusal) = self.store.read(|state| defaults_check.run(state)) {
+            return refusal;
+        }
         if let Some(cluster) = self.store.cluster() {
             self.sessions.encoder.set_cluster_id(&cluster);
         }
@@ -85,6 +94,7 @@ impl Node {
             self.retry_failed_hook().boxed(),
             self.schedule_compactions().boxed(),
             self.last_backup.save_changes(&self.config.data).boxed(),
+            record_served_settings(&self.config).boxed(),
             self.workers.run().boxed(),
             key_changes.map(drop).boxed(),
             timeline.boxed(),

@@ -8,7 +8,7 @@ use super::{Error, Server, app_config::explicit_defaults_from_env, open_port};
 use crate::{
     config::{ExplicitDefaults, FullConfig},
     handlers::{ConnectHandler, Event, EventHandler, Handlers, Handshake, Refusal, SessionEnd, SocketRef, Verdict},
-    node::{loaded_settings::LoadedSettings, upgrade::app::AppUpgradeState},
+    node::{defaults_check::check_choices, loaded_settings::LoadedSettings, upgrade::app::AppUpgradeState},
 };
 
 /// Builds a [`Server`] from settings and handlers.
@@ -92,7 +92,7 @@ impl Builder {
         self.map_handlers(|handlers| handlers.without_chat(ns))
     }
 
-    /// Stores a namespace's broadcasts for disconnected clients: see [`Handlers::keep_events`].
+    /// Appends the offset to a namespace's broadcasts: see [`Handlers::keep_events`].
     pub fn keep_events(self, ns: &str) -> Self {
         self.map_handlers(|handlers| handlers.keep_events(ns))
     }
@@ -129,7 +129,7 @@ impl Builder {
         let is_explicit = |setting: &str| match setting {
             // This limit keeps following `history.size`.
             "history.bytes" => false,
-            "origins" => self.defaults.has_origins,
+            "origins" | "namespaces" | "text-type" => !self.defaults.unset.contains(&setting),
             _ => true,
         };
         Self { defaults: ExplicitDefaults::of(&self.config, is_explicit), ..self }
@@ -154,6 +154,7 @@ impl Builder {
         let upgrade = AppUpgradeState::from_env(&mut config)?;
         let mut load_and_open = || -> Result<_, Error> {
             config.check_for_app()?;
+            check_choices(&config, &defaults).map_err(Error::Settings)?;
             let loaded = LoadedSettings::new(&config, &handlers)?;
             upgrade.print_capabilities_if_asked(&config, &defaults)?;
             let os_chooses_client_port = config.client.port() == 0;

@@ -93,13 +93,14 @@ pub async fn run_in_place(
 /// # Errors
 /// The same as for [`run`].
 pub async fn run_with_explicit_defaults(
-    config: FullConfig,
+    mut config: FullConfig,
     defaults: ExplicitDefaults,
     handlers: Handlers,
     shutdown: impl Future<Output = ()> + Send + 'static,
     hurry: impl Future<Output = ()> + Send + 'static,
     in_place: Option<InPlaceUpgradeContext>,
 ) -> Result<Ended> {
+    config.fill_access_defaults();
     let loaded = LoadedSettings::new(&config, &handlers).map_err(Error::refused)?;
     let (program, from_predecessor) = match in_place {
         Some(InPlaceUpgradeContext { program, legacy: inheritance }) => (Some(program), inheritance),
@@ -135,8 +136,11 @@ impl NodeLauncher {
             let handlers = self.handlers.clone();
             handlers.report_node_failure(None);
             let _watchdog = AbortOnDropHandle::new(tokio::spawn(systemd::feed_systemd_watchdog()));
-            let outcome = match self.start_node().await {
+            let defaults_check = Arc::new(self.defaults_check());
+            let outcome = match self.start_node(defaults_check.clone()).await {
                 Ok(running) => running.run(shutdown, hurry).await,
+                // The settings are at fault, and not the data directory.
+                Err(error) if defaults_check.has_refused() => Err(error),
                 Err(error) => store_error_to_exit(error),
             };
             handlers.report_node_failure(Ended::failure_reason(&outcome));

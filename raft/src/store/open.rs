@@ -40,6 +40,7 @@ use crate::{
     net::{ClusterView, LeaderContact, LocalNode, PeerClientFactory, StoreAndAppRuntimes},
     propose::Proposals,
     raft::{NodeId, Peer},
+    state::State,
 };
 
 /// Settings that are not in [`StoreConfig`], because a new field there would break code that constructs it.
@@ -50,7 +51,11 @@ pub struct StoreOptions {
     pub limits: Option<LimitSettings>,
     /// True if this node takes the vote of a voter that stops or fails.
     pub takes_votes: bool,
+    /// Can refuse the start. It sees the stored state, before the node has contacted its cluster.
+    pub check_state: Option<StateCheck>,
 }
+
+pub type StateCheck = Box<dyn Fn(&State) -> Result<()> + Send + Sync>;
 
 impl StoreOptions {
     /// `None` if the node only joins a cluster, which [`StoreConfig::expect`] expresses as `usize::MAX`.
@@ -83,7 +88,7 @@ impl Store {
         listener: TcpListener,
     ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         let limits = Some(LimitSettings { limits: explicit, grace_ms: None });
-        Self::open_with_options(config, StoreOptions { limits, takes_votes: false }, listener)
+        Self::open_with_options(config, StoreOptions { limits, ..StoreOptions::default() }, listener)
     }
 
     pub(crate) fn open_with_options(
@@ -106,9 +111,16 @@ impl Store {
             let health = files.checkpoints.health();
             // Boxed separately, because this future holds all of Raft, and the outer one is on the caller's stack.
             let start = Box::pin(async move {
-                let parts =
-                    StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
-                        .await?;
+                let parts = StartedRaftParts::start(
+                    &config,
+                    &options,
+                    caller_runtime,
+                    files,
+                    proposals,
+                    feed,
+                    tasks.stop_token(),
+                )
+                .await?;
                 parts.record_past_role(options.takes_votes, &tasks).await?;
                 Ok(parts.spawn_node_tasks(config, options, stored_claim, listener, tasks, plays))
             });
@@ -149,6 +161,7 @@ struct StartedRaftParts {
 impl StartedRaftParts {
     async fn start(
         config: &StoreConfig,
+        options: &StoreOptions,
         caller_runtime: Option<Handle>,
         files: NodeFiles,
         proposals: Arc<Proposals>,
@@ -190,6 +203,9 @@ impl StartedRaftParts {
         let network = PeerClientFactory::new(local.clone()).with_append_grace(config.election / 3);
         let settings = Arc::new(raft_handle::raft_config(config.election, config.heartbeat)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
+        if let Some(check) = &options.check_state {
+            replica.read(check)?;
+        }
         let leader_contact = LeaderContact::default();
         let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), &local, space, log.clone());
         local.set_cluster_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });

@@ -162,7 +162,7 @@ impl InProcessCluster {
             snapshot_every: ENTRIES_PER_SNAPSHOT,
             disk: Default::default(),
         };
-        let options = StoreOptions { limits: None, takes_votes: self.takes_votes };
+        let options = StoreOptions { takes_votes: self.takes_votes, ..StoreOptions::default() };
         // Boxed, because a debug build would copy the future into every caller's frame, and overflow a test's stack.
         Box::pin(internal::open_with_options(config, options, listener))
             .await

@@ -7,6 +7,8 @@
 
 use http::{HeaderMap, Uri, header};
 
+use crate::client::accept::origins::is_loopback_host;
+
 /// Refuses a request that may come from another site. `is_dashboard` is true if its origin is a node of this cluster.
 pub fn refuse_cross_site_request(uri: &Uri, headers: &HeaderMap, is_dashboard: bool) -> Result<(), &'static str> {
     let values = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default());
@@ -35,22 +37,6 @@ fn is_same_origin(origin: &str, hosts: &[&str]) -> bool {
 
 fn origin_authority(origin: &str) -> Option<&str> {
     origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"))
-}
-
-fn is_loopback_host(authority: &str) -> bool {
-    let is_port = |port: &str| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
-    let host = match authority.rsplit_once(':') {
-        Some((host, port)) if is_port(port) => host,
-        _ => authority,
-    };
-    let v6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    match v6 {
-        Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok_and(|address| address.is_loopback()),
-        None => {
-            host.eq_ignore_ascii_case("localhost")
-                || host.parse::<std::net::Ipv4Addr>().is_ok_and(|address| address.is_loopback())
-        }
-    }
 }
 
 #[cfg(test)]

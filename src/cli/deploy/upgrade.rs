@@ -7,7 +7,10 @@ use clap::Args;
 use moim_raft::level::{KNOWN, Level};
 use tokio::time::sleep;
 
-use super::deploy_check::{UpgradeGate, warn_of_stopped_learners};
+use super::{
+    deploy_check::{UpgradeGate, warn_of_stopped_learners},
+    preflight::Preflights,
+};
 use crate::{
     cli::{
         CliError,
@@ -66,10 +69,12 @@ impl UpgradeCommand {
             )));
         }
 
-        // Ignore a failed preflight here, because the upgrade itself reports it.
         let in_place = true;
-        let preflight = poller.client().request_plan(poller.latest(), &node, in_place).await;
-        let plan = preflight.ok().flatten().unwrap_or_default();
+        let plan = match Preflights::new(&poller, in_place).run(&node).await {
+            Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{}: {why}", node.name))),
+            // The upgrade itself reports any other failure.
+            preflight => preflight.ok().flatten().unwrap_or_default(),
+        };
         if !self.allow_refusals {
             check_certificate(&node.name, &plan)?;
         }

@@ -25,7 +25,7 @@ enum ConfigSubcommand {
     Check(SettingsArgs),
     /// Show each setting's effective value and its source
     Show(SettingsArgs),
-    /// Print a commented settings file with all defaults
+    /// Print a settings file that makes rooms private, with all other settings as comments
     Init,
 }
 
@@ -85,21 +85,11 @@ fn default_config_toml() -> String {
             section = key_section;
             text.push('\n');
         }
-        text += &format!("# {}\n# {} = {}\n", key.help, key.name, setting_default_as_toml(key));
+        // This setting has no default with authentication.
+        let comment = if key.name == "rights.rooms" { "" } else { "# " };
+        text += &format!("# {}\n{comment}{}\n", key.help, key.toml_line(key.default));
     }
     text
-}
-
-fn setting_default_as_toml(key: &FullKey) -> String {
-    let is_number = key.kind == "N" && !key.default.is_empty();
-    if key.many {
-        let items = key.default.split(',').filter(|item| !item.is_empty());
-        format!("[{}]", items.map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
-    } else if key.is_switch() || is_number {
-        key.default.into()
-    } else {
-        format!("\"{}\"", key.default)
-    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@ use crate::config::{
 /// Drains can be short, because the balancer checks five times a second and nobody wants to wait after Ctrl-C.
 const QUICK_DRAIN: [(&str, &str); 3] = [("drain.delay", "200ms"), ("drain.window", "2s"), ("drain.deadline", "6s")];
 
+const EXAMPLE_NAMESPACES: (&str, &str) = ("namespaces", "/,/normal-chat,/group-chat");
+
 /// The service that a development cluster provides unless its settings say otherwise.
 #[derive(Clone, Copy, ValueEnum)]
 pub enum DevMode {
@@ -38,7 +40,7 @@ impl DevMode {
             Self::Workers => ("workers.namespaces", "*"),
         };
         // The drain settings depend on each other, so their defaults apply together or not at all.
-        let groups: [&[(&str, &str)]; 3] = [&[service], &[("can", "all")], &QUICK_DRAIN];
+        let groups: [&[(&str, &str)]; 4] = [&[service], &[("can", "all")], &[EXAMPLE_NAMESPACES], &QUICK_DRAIN];
         let unset_groups =
             groups.into_iter().filter(|group| group.iter().all(|(name, _)| settings.origin(name).is_none()));
         let defaults: Vec<_> = unset_groups

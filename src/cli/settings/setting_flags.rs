@@ -12,6 +12,7 @@ use crate::{
         keys::{self, FULL_KEYS, FullKey},
         value::log_format,
     },
+    node::defaults_check::check_choices,
 };
 
 /// The settings file used by the Debian package and the systemd unit.
@@ -80,6 +81,7 @@ impl SettingsArgs {
                  checks signed tokens, --auth hook calls your backend{unread_file_hint}"
             )));
         }
+        check_choices(&config, &defaults).map_err(CliError::Usage)?;
         crate::node::check_config_and_files(&config)
             .map_err(|problem| to_error(problem, config.names_missing_file()))?;
         Ok((config, defaults))

@@ -23,7 +23,7 @@ const TOKEN_TTL_SECONDS_MAX: u64 = 36_500 * 24 * 60 * 60;
 #[command(after_help = "\
 Examples:
   (umask 077; set -C; moim token secret > jwt.secret)
-  moim serve --auth jwt --jwt-keys jwt.secret
+  moim serve --auth jwt --jwt-keys jwt.secret --rights-rooms=
   moim token create --key jwt.secret --user ada --ttl 8h
   (umask 077; set -C; moim token admin --role operate --name ada > ada.token)
   tail -1 ada.token >> admin-tokens")]

@@ -4,7 +4,8 @@
 //! allows that origin (CORS). Browsers make no such check for a WebSocket, so the server refuses the upgrade itself.
 //! Clients that are not browsers send no `Origin`, or one of the server itself, and are allowed.
 //!
-//! In the `origins` setting, `*` allows every page, and a list allows its entries plus the server's own origin. An
+//! In the `origins` setting, `*` allows every page, and a list allows its entries plus the server's own origin. The
+//! entry `loopback` stands for every page that comes from its visitor's own machine. An
 //! allowed page may send credentials (`withCredentials`). For the chat this is safe even with `*`, because a WebSocket
 //! carries cookies anyway, and the settings reject `*` if cookies identify clients. A worker application may rely on
 //! CORS, so its `cors` option decides unless `origins` is set.
@@ -28,6 +29,7 @@ const ORIGIN_URL_SCHEMES: [&str; 10] = [
     "moz-extension",
     "safari-web-extension",
 ];
+pub const LOOPBACK_ORIGINS: &str = "loopback";
 /// The origin that Electron and the WebSocket client of ESP32 boards send.
 const FILE_ORIGIN: &str = "file://";
 
@@ -43,6 +45,9 @@ pub enum AllowedOrigins {
     Any,
     /// Allowed origins as browsers send them, such as `https://chat.example`.
     Listed(Vec<String>),
+    /// Only `loopback`, for a server that other machines cannot reach. A page with another name is never its own, even
+    /// if `Host` agrees: any website can point its name at 127.0.0.1 (DNS rebinding).
+    Loopback,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -75,11 +80,8 @@ impl AllowedOrigins {
 
     pub fn check(&self, headers: &HeaderMap, context: SameOriginCheckContext) -> OriginVerdict {
         let Some(origin) = headers.get(header::ORIGIN) else { return OriginVerdict::Allowed(HeaderMap::new()) };
-        if let Self::Listed(listed) = self {
-            let text = with_http_scheme(&origin.to_str().unwrap_or_default().to_ascii_lowercase());
-            if !listed.contains(&text) && !is_same_origin(&text, headers, context) {
-                return OriginVerdict::Refused;
-            }
+        if !self.allows(origin, headers, context) {
+            return OriginVerdict::Refused;
         }
         let headers = [
             (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone()),
@@ -88,12 +90,30 @@ impl AllowedOrigins {
         ];
         OriginVerdict::Allowed(headers.into_iter().collect())
     }
+
+    fn allows(&self, origin: &HeaderValue, headers: &HeaderMap, context: SameOriginCheckContext) -> bool {
+        let text = || with_http_scheme(&origin.to_str().unwrap_or_default().to_ascii_lowercase());
+        let is_loopback = |text: &str| text.split_once("://").is_some_and(|(_, authority)| is_loopback_host(authority));
+        match self {
+            Self::Any => true,
+            Self::Loopback => is_loopback(&text()),
+            Self::Listed(listed) => {
+                let text = text();
+                let matches =
+                    |entry: &String| if entry == LOOPBACK_ORIGINS { is_loopback(&text) } else { *entry == text };
+                listed.iter().any(matches) || is_same_origin(&text, headers, context)
+            }
+        }
+    }
 }
 
 /// Normalizes a configured origin to the form that browsers send: in lower case, without a trailing slash, and without
 /// the default port of its scheme.
 fn normalize_origin(text: &str) -> Result<String, String> {
     let lower = with_http_scheme(&text.to_ascii_lowercase());
+    if lower == LOOPBACK_ORIGINS {
+        return Ok(lower);
+    }
     if lower.trim_end_matches('/') == FILE_ORIGIN.trim_end_matches('/') {
         return Ok(FILE_ORIGIN.to_owned());
     }
@@ -132,6 +152,22 @@ fn is_url_authority(text: &str) -> bool {
         _ => (text, true),
     };
     is_port_valid && !host.is_empty() && !host.contains(['/', '*', '?', '#', '@', ' '])
+}
+
+pub(crate) fn is_loopback_host(authority: &str) -> bool {
+    let is_port = |port: &str| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if is_port(port) => host,
+        _ => authority,
+    };
+    let v6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    match v6 {
+        Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok_and(|address| address.is_loopback()),
+        None => {
+            host.eq_ignore_ascii_case("localhost")
+                || host.parse::<std::net::Ipv4Addr>().is_ok_and(|address| address.is_loopback())
+        }
+    }
 }
 
 /// Removes the default port of a scheme. Browsers leave it out, but people and proxies write it.
@@ -248,6 +284,16 @@ mod tests {
             assert_eq!(cors_headers_for_origin(&listed, Some(origin)).as_deref(), allowed, "{origin}");
         }
         assert_eq!(cors_headers_for_origin(&listed, None).as_deref(), Some("- -"), "no browser");
+    }
+
+    #[test]
+    fn loopback_allows_only_pages_from_the_visitors_machine() {
+        for origin in ["http://localhost:5173", "http://127.0.0.2", "https://[::1]:8443", "ws://LOCALHOST:3000"] {
+            assert!(cors_headers_for_origin(&["loopback"], Some(origin)).is_some(), "{origin}");
+        }
+        for origin in ["http://localhost.example", "http://127.0.0.1.example", "http://10.0.0.1", "null", "loopback"] {
+            assert_eq!(cors_headers_for_origin(&["loopback"], Some(origin)), None, "{origin}");
+        }
     }
 
     #[test]

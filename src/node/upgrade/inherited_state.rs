@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use http::HeaderName;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
@@ -19,7 +20,11 @@ use super::{
     proxied_websockets::InheritedProxyState,
     successor_record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
 };
-use crate::{config::open_connections::needed_connections, node::Node};
+use crate::{
+    client::accept::origins::{AllowedOrigins, LOOPBACK_ORIGINS, OriginVerdict, SameOriginCheckContext},
+    config::open_connections::needed_connections,
+    node::Node,
+};
 
 /// Everything that this process inherited from its predecessor. The node takes it once it can serve the clients; until
 /// then, a rollback can hand it back. Clones share the contents.
@@ -128,6 +133,11 @@ impl InheritedState {
         }
     }
 
+    /// True if an inherited client is a page whose origin is not among these.
+    pub(crate) fn has_page_outside(&self, origins: &AllowedOrigins) -> bool {
+        self.0.lock().as_ref().is_some_and(|inheritance| inheritance.has_page_outside(origins))
+    }
+
     pub fn can_roll_back(&self) -> bool {
         self.0.lock().as_ref().is_some_and(Inheritance::can_roll_back)
     }
@@ -166,7 +176,27 @@ impl Inheritance {
         // A client that another node proxies to this node counts against that other node's capacity.
         let direct = self.record.clients.iter().filter(|client| client.relayed_as.is_none()).count();
         let connections = needed_connections(direct + self.proxied.websocket_count(), self.record.polling.len());
+        if let FormerSettings::Known(former) = &self.former_settings
+            && former.origins == ["*"]
+            && node.config.origins == [LOOPBACK_ORIGINS]
+            && node.config.allowed_origins().is_ok_and(|origins| !self.has_page_outside(&origins))
+        {
+            // The default of `origins` is narrower than in 0.5.0, but that concerns none of the clients.
+            let mut former = former.clone();
+            former.origins.clone_from(&node.config.origins);
+            return ChangedSettings::new(&FormerSettings::Known(former), &node.config, connections);
+        }
         ChangedSettings::new(&self.former_settings, &node.config, connections)
+    }
+
+    fn has_page_outside(&self, origins: &AllowedOrigins) -> bool {
+        let websockets = self.record.clients.iter().map(|client| &client.headers);
+        websockets.chain(self.record.polling.iter().map(|client| &client.headers)).any(|headers| {
+            let parsed = headers
+                .iter()
+                .filter_map(|(name, value)| Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?)));
+            origins.check(&parsed.collect(), SameOriginCheckContext::default()) == OriginVerdict::Refused
+        })
     }
 
     pub fn drop_clients(&mut self) {

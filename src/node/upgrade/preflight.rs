@@ -22,7 +22,13 @@ use crate::{
         limit_forecast::{LimitPlan, NamedLimits},
         open_connections::needed_connections,
     },
-    node::{Node, retention::PendingFallStatus, service_monitor::program_fingerprint},
+    node::{
+        Node,
+        defaults_check::{DefaultsCheck, NarrowDefault},
+        loaded_settings::served_namespaces,
+        retention::PendingFallStatus,
+        service_monitor::program_fingerprint,
+    },
 };
 
 /// The changes that a restart or an upgrade in place would bring to one node.
@@ -190,8 +196,17 @@ pub(super) async fn run_preflight(
     let next = program.check_new_version(node, node.store.read(|state| state.level())).await?;
     if let Some(settings) = &next.settings {
         settings.validate(node, in_place).await?;
+        check_defaults(node, &FullConfig::read_known(&settings.written), &next.narrow_defaults)
+            .map_err(UpgradeRefused::Settings)?;
     }
     Ok(next)
+}
+
+/// Makes the [check](DefaultsCheck) that the next process would make, because only this one can read the state.
+fn check_defaults(node: &Node, next: &FullConfig, names: &[String]) -> Result<(), String> {
+    let defaults = NarrowDefault::ALL.into_iter().filter(|default| names.iter().any(|name| name == default.setting()));
+    let check = DefaultsCheck::new(defaults.collect(), node.config.clone(), served_namespaces(next, &node.handlers)?);
+    node.store.read(|state| check.run(state)).map_err(|refusal| refusal.why().to_owned())
 }
 
 fn restart_only_plan(why: String) -> FullNodePlan {

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     config::{ExplicitDefaults, FullConfig, limit_forecast::NamedLimits},
-    node::{Node, config_warnings, service_monitor::program_fingerprint},
+    node::{Node, config_warnings, defaults_check::NarrowDefault, service_monitor::program_fingerprint},
 };
 
 /// Passes the descriptor of the predecessor's record.
@@ -71,6 +71,9 @@ pub struct ProgramCapabilities {
     pub(super) limits: Option<NamedLimits>,
     #[serde(default)]
     pub(super) warnings: Vec<String>,
+    /// The settings whose [default](NarrowDefault) the binary would check at its start.
+    #[serde(default)]
+    pub(super) narrow_defaults: Vec<String>,
 }
 
 impl ProgramCapabilities {
@@ -91,6 +94,10 @@ impl ProgramCapabilities {
             settings,
             limits: Some(NamedLimits::of(&config.limit_settings(defaults))),
             warnings: config_warnings(config, defaults),
+            narrow_defaults: NarrowDefault::of(config, defaults)
+                .iter()
+                .map(|default| default.setting().to_owned())
+                .collect(),
         }
     }
 
@@ -309,6 +316,7 @@ mod tests {
             settings: None,
             limits: None,
             warnings: Vec::new(),
+            narrow_defaults: Vec::new(),
         };
         let record = successor_record::UPGRADE_RECORD_VERSION;
         let format = codec::ENVELOPE_FORMAT_VERSION;

@@ -23,6 +23,7 @@ use crate::{
     limits::file_descriptors,
     node::{
         Node,
+        defaults_check::DefaultsCheck,
         loaded_settings::{LoadedSettings, TlsOfPorts},
         peer_address::advertised_peer_address,
         ports,
@@ -43,9 +44,20 @@ use crate::{
 };
 
 impl NodeLauncher {
+    pub(super) fn defaults_check(&self) -> DefaultsCheck {
+        let has_foreign_page =
+            self.from_predecessor.as_ref().is_some_and(|state| state.has_page_outside(&self.loaded.origins));
+        DefaultsCheck::for_start(
+            &self.config,
+            &self.defaults,
+            self.loaded.services.namespaces.clone(),
+            has_foreign_page,
+        )
+    }
+
     /// # Errors
-    /// `Refused` if the data directory cannot be used.
-    pub(super) async fn start_node(self) -> Result<RunningNode> {
+    /// `Refused` if the data directory cannot be used, or does not pass `defaults_check`.
+    pub(super) async fn start_node(self, defaults_check: Arc<DefaultsCheck>) -> Result<RunningNode> {
         let Self { config, defaults, handlers, loaded, ports, app, program, from_predecessor: inheritance } = self;
         let LoadedSettings { services, origins, proxies, tls, secret } = loaded;
         // The store alone opens about a hundred files.
@@ -58,7 +70,14 @@ impl NodeLauncher {
         let peer_certificates = tls.peer.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let peer_address = advertised_peer_address(&config).await?;
         let store_config = store_config(&config, &defaults, peer_address, secret, peer_certificates);
-        let options = StoreOptions { limits: Some(config.limit_settings(&defaults)), takes_votes: config.take_votes };
+        let options = StoreOptions {
+            limits: Some(config.limit_settings(&defaults)),
+            takes_votes: config.take_votes,
+            check_state: Some(Box::new({
+                let defaults_check = defaults_check.clone();
+                move |state| defaults_check.run(state)
+            })),
+        };
         let opening = StoreRuntime::open_store(store_config, options, ports.peer);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) =
             systemd::extend_systemd_timeout_while(opening).await?;
@@ -115,7 +134,7 @@ impl NodeLauncher {
 
         // The player needs a task of its own, because the caller may drive this future with `block_on`. The player
         // would then run outside the worker threads, and waking each socket would also have to wake a thread.
-        let player = node.clone().run_player_and_tasks(plays, bus, io);
+        let player = node.clone().run_player_and_tasks(plays, bus, io, defaults_check);
         let player_task = AbortOnDropHandle::new(tokio::spawn(player));
         notify_systemd(NotifyState::Ready);
         Ok(RunningNode { node, store_runtime, tasks, player_task, upgrade_requests, listener, service, inheritance })

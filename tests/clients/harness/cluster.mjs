@@ -73,7 +73,10 @@ export class Node {
     Object.assign(own, this.addresses);
     // A team's program has no command line of moim's, and reads the environment.
     const args = program ? [] : ["serve", ...Object.entries(own).flatMap(([key, value]) => [`--${key}`, String(value)])];
-    const env = environment(program ? { ...settings, ...own } : settings, this.env);
+    // Rooms are public unless a test is about rights, or has its own settings file.
+    const needsRooms = ["jwt", "hook"].includes(auth) && !this.env.MOIM_CONFIG && !settings.config;
+    const all = { ...(needsRooms && { "rights.rooms": "*" }), ...settings };
+    const env = environment(program ? { ...all, ...own } : all, this.env);
     this.child = spawnGuarded(this.bin, args, { env, logFile: this.logFile });
   }
 

@@ -14,7 +14,7 @@ use crate::{
     cli::{
         CliError,
         admin_client::{ClusterPoller, ClusterStatus, NodeStatus},
-        deploy::{deploy_check::stopped_learner_warnings, upgrade::check_certificate},
+        deploy::{deploy_check::stopped_learner_warnings, preflight::Preflights, upgrade::check_certificate},
         http_request::trusted_certs::cli_tls_config,
         terminal::output::{pluralize, sanitize_for_terminal},
     },
@@ -62,13 +62,16 @@ impl DeployPlan {
         allows_refusals: bool,
     ) -> Result<Self, CliError> {
         let cluster = poller.latest();
+        let mut runner = Preflights::new(poller, methods.in_place);
         let mut preflights = Vec::new();
+        let mut names_by_refusal = BTreeMap::<_, Vec<_>>::new();
         for node @ NodeStatus { name, .. } in nodes_to_restart(cluster) {
-            let preflight = match poller.client().request_plan(cluster, node, methods.in_place).await {
+            let preflight = match runner.run(node).await {
                 Ok(Some(preflight)) => preflight,
                 Ok(None) => NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into(),
                 Err(CliError::Unsafe(why)) => {
-                    return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
+                    names_by_refusal.entry(why).or_default().push(name.as_str());
+                    continue;
                 }
                 Err(failure) => return Err(failure),
             };
@@ -80,6 +83,11 @@ impl DeployPlan {
                 return Err(CliError::NeedsRestart(format!("{name}: {why}")));
             }
             preflights.push(preflight);
+        }
+        if !names_by_refusal.is_empty() {
+            let refusals: Vec<_> =
+                names_by_refusal.iter().map(|(why, names)| format!("{}: {why}", names.join(", "))).collect();
+            return Err(CliError::Unsafe(format!("{}. No node was restarted", refusals.join("\n"))));
         }
         Ok(Self::new(cluster, preflights, methods.in_place))
     }
