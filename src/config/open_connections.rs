@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn each_change_has_its_declared_effect() {
-        let changes = [("auth", "jwt"), ("log.filter", "debug"), ("namespaces", "/")];
+        let changes = [("auth", "jwt"), ("log.filter", "debug"), ("namespaces", "/a")];
         assert_eq!(effects(&changes), [("auth", Reconnect), ("log.filter", Stay), ("namespaces", Recheck)]);
     }
 

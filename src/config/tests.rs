@@ -25,7 +25,7 @@ fn non_default_value(key: &FullKey) -> &'static str {
         "log.filter" => "warn,moim=debug",
         "webhook.backlog" => "1GiB",
         "log.format" => "json",
-        "text-type" => "string",
+        "text-type" => "any",
         _ => match key.kind {
             "TIME" => "9s",
             "SIZE" => "72KiB",
@@ -269,14 +269,10 @@ fn namespace_must_begin_with_a_slash() {
 }
 
 #[test]
-fn jwt_auth_needs_keys_and_namespace_patterns_need_rights() {
+fn jwt_auth_needs_keys() {
     assert!(config_error_for_flags([("auth", "jwt")]).contains("--jwt-keys"));
     let keys = ("jwt.keys", "a,b");
     assert_eq!(config_from_flags([("auth", "jwt"), keys]).expect("valid").jwt.keys, ["a", "b"]);
-    let tenants = ("namespaces", "/,/t/{tenant}/chat");
-    assert!(config_error_for_flags([("auth", "jwt"), keys, tenants]).contains("--rights-namespaces"));
-    assert!(config_from_flags([("auth", "jwt"), keys, tenants, ("rights.namespaces", "/")]).is_ok());
-    assert!(config_from_flags([("auth", "open"), tenants]).is_ok(), "released versions accept this");
 }
 
 #[test]
@@ -486,13 +482,14 @@ fn settings_round_trip_through_their_written_form() {
         ("join", "a:3200,b:3200"),
         ("expect", "3"),
         ("origins", "https://a.example,https://b.example"),
+        ("rights.rooms", ""),
         ("trusted-proxies", "10.0.0.0/8"),
         ("history.ttl", "90m"),
         ("limits.text", "7KiB"),
         ("disk.warn", "70%"),
     ];
     let given = config_from_flags(given).expect("valid");
-    for config in [given, Config::default()] {
+    for config in [given, config_from_flags([]).expect("valid")] {
         assert_eq!(Config::read_back(&config.written()), Ok(config));
     }
 }

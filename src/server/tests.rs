@@ -15,7 +15,7 @@ use moim_raft::{
 use crate::{
     chat::delivery::player,
     client::Transport,
-    config::Config,
+    config::{Config, Settings},
     handlers::Handlers,
     node::{
         Node, loaded_settings::LoadedSettings, ports, queue_ages::queue_ages, upgrade::InPlaceUpgradeState, wiring,
@@ -32,7 +32,8 @@ use crate::{
 async fn build_node(directory: &Path) -> (Node, Feeds) {
     let any_port = ([127, 0, 0, 1], 0).into();
     let data = directory.join("data");
-    let config = Config { name: "node1".to_owned(), data, peer: any_port, expect: Some(1), ..Config::default() };
+    let defaults = Settings::default().finish().expect("valid defaults");
+    let config = Config { name: "node1".to_owned(), data, peer: any_port, ..defaults };
     let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
     let store_config = wiring::store_config(
         &config,

@@ -217,7 +217,7 @@ const [operator, line] = made.stdout.split("\n");
 known(operator);
 writeFileSync(join(folder, "jwt.secret"), secret);
 writeFileSync(join(folder, "operators"), line);
-const settings = { "jwt.keys": join(folder, "jwt.secret"), "admin-tokens-file": join(folder, "operators") };
+const settings = { namespaces: "/,/normal-chat", "jwt.keys": join(folder, "jwt.secret"), "admin-tokens-file": join(folder, "operators") };
 
 test("what an operator does to a user holds on all nodes", { timeout: 300_000 }, withCluster({ auth: "jwt", settings, trace: true }, async ({ cluster, step }) => {
   const [one, two, three] = cluster.nodes;

@@ -9,7 +9,7 @@ import { Raw } from "./harness/raw.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 const LIMIT = 2000;
-const SETTINGS = { relay: "cursor,반응", "limits.text": LIMIT, "limits.connections-per-user": 3, "history.size": 20 };
+const SETTINGS = { namespaces: "/,/group-chat", relay: "cursor,반응", "limits.text": LIMIT, "limits.connections-per-user": 3, "history.size": 20 };
 
 /// Checks that an event is refused with this code, and with a sentence that says what is wrong.
 async function refusal(client, event, payload, code, says) {

@@ -10,7 +10,7 @@ import { eventually } from "./harness/wait.mjs";
 const ID = /^[0-9a-z]{11}$/;
 const OFFSET = /^m1\.[0-9a-z]{4}\.[0-9a-z]{11}$/i;
 const NAMESPACES = ["/", "/normal-chat", "/group-chat"];
-const SETTINGS = { "limits.rooms-per-user": 20 };
+const SETTINGS = { namespaces: NAMESPACES, "limits.rooms-per-user": 20 };
 
 function refused(answer, code, retry = false) {
   assert.equal(answer?.ok, false, JSON.stringify(answer));

@@ -59,7 +59,7 @@ const PACKETS = {
   },
 };
 
-test("CONNECTs that share a connection", { timeout: 300_000 }, withCluster({ nodes: 1 }, async ({ cluster, step }) => {
+test("CONNECTs that share a connection", { timeout: 300_000 }, withCluster({ nodes: 1, settings: { namespaces: ["/", NS] } }, async ({ cluster, step }) => {
   const [one] = cluster.nodes;
   const sids = async (user) => (await cluster.admin(one, `/v1/sids?ns=${NS}&user=${user}`)).sids;
 
@@ -146,7 +146,7 @@ test("CONNECTs that share a connection", { timeout: 300_000 }, withCluster({ nod
   }
 }));
 
-const LIMITED = { nodes: 1, settings: { "limits.connections-per-user": 2 } };
+const LIMITED = { nodes: 1, settings: { namespaces: ["/", NS], "limits.connections-per-user": 2 } };
 
 test("one connection more than a user may have", { timeout: 300_000 }, withCluster(LIMITED, async ({ cluster, step }) => {
   const [one] = cluster.nodes;

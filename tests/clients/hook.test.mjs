@@ -17,7 +17,7 @@ after(() => backend.close());
 const letIn = backend.answer;
 const COOKIE = secret("session=a-cookie-that-no-log-may-hold");
 const SECRET = secret("a-secret-that-no-log-may-hold");
-const settings = { "hook.url": backend.url, "hook.timeout": "500ms" };
+const settings = { namespaces: "/,/group-chat", "hook.url": backend.url, "hook.timeout": "500ms" };
 
 /// Refusal that a client gets for good: the message and the reason.
 async function refusal(url, auth) {

@@ -10,8 +10,8 @@ import { publish } from "./harness/load.mjs";
 import { Proxy } from "./harness/proxy.mjs";
 import { eventually } from "./harness/wait.mjs";
 
-const SETTINGS = { "history.size": 60 };
 const NAMESPACES = ["/", "/normal-chat", "/group-chat"];
+const SETTINGS = { namespaces: NAMESPACES, "history.size": 60 };
 const numbers = (count) => Array.from({ length: count }, (_, i) => i);
 
 test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SETTINGS }, async ({ cluster, step, cleanup }) => {

@@ -9,7 +9,7 @@ import { Proxy } from "./harness/proxy.mjs";
 import { Raw } from "./harness/raw.mjs";
 import { eventually } from "./harness/wait.mjs";
 
-const SETTINGS = { "history.size": 200, "replay.limit": 100, "replay.bytes": "128KiB" };
+const SETTINGS = { namespaces: "/,/group-chat", "history.size": 200, "replay.limit": 100, "replay.bytes": "128KiB" };
 const numbers = (count) => Array.from({ length: count }, (_, i) => i);
 const offsetOf = (cluster, position) => `m1.${cluster.slice(0, 4)}.${position.toString(36).padStart(11, "0")}`;
 

@@ -70,6 +70,7 @@ test("a signing key that cannot be used is named, and a key for encryption is no
 const secret = newSecret();
 const keys = { ...pairs() };
 const settings = {
+  namespaces: "/,/group-chat",
   "jwt.keys": [secret, ...[keys.ES256, keys.RS256].map(({ publicKey }) => publicKey.export({ type: "spki", format: "pem" }))].map(file).join(),
   "jwt.audience": "chat",
   "jwt.leeway": "0s",

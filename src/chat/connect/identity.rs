@@ -285,7 +285,7 @@ mod tests {
     /// Connects to a server that uses tokens, and returns true if the client is admitted as a guest.
     async fn connects_as_guest(guests: Guests, auth: &str) -> Result<bool, ConnectRefusal> {
         let jwt = Jwt { guests: matches!(guests, Guests::Allowed), ..Config::default().jwt };
-        let config = Config { auth: Some(Auth::Jwt), jwt, ..Config::default() };
+        let config = Config { auth: Some(Auth::Jwt), jwt, origins: Vec::new(), ..Config::default() };
         let authenticator = Authenticator::open(&config).unwrap();
         let auth = RawValue::from_string(auth.to_owned()).unwrap();
         let (request, ()) = Request::get("/socket.io/?EIO=4&transport=polling").body(()).unwrap().into_parts();

@@ -118,11 +118,15 @@ fn comparable_access_settings(config: &FullConfig, auth: &Authenticator) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Rights};
+    use crate::config::{Config, Rights, Settings};
+
+    fn default_config() -> FullConfig {
+        Settings::default().finish().unwrap().into()
+    }
 
     #[test]
     fn node_with_different_rights_is_detected() {
-        let own = FullConfig::default();
+        let own = default_config();
         let access = AccessSettingsChecker::default();
         let auth = Authenticator::open(&own).unwrap();
         let compare = |rooms: &str| {
@@ -144,8 +148,8 @@ mod tests {
 
     #[test]
     fn node_with_other_namespaces_of_workers_is_detected() {
-        let own = FullConfig::default();
-        let mut other = FullConfig::default();
+        let own = default_config();
+        let mut other = default_config();
         let access = AccessSettingsChecker::default();
         let auth = Authenticator::open(&own).unwrap();
         other.workers.namespaces = vec!["/app".to_owned()];
@@ -157,7 +161,7 @@ mod tests {
     fn keys_are_compared_and_not_the_names_of_their_files() {
         let directory = tempfile::tempdir().unwrap();
         let open = |files: &[(&str, &str)]| {
-            let mut config = FullConfig::default();
+            let mut config = default_config();
             for (name, secret) in files {
                 let path = directory.path().join(name);
                 std::fs::write(&path, secret.repeat(32)).unwrap();

@@ -110,7 +110,7 @@ mod tests {
     fn only_the_settings_that_make_clients_reconnect_are_named() {
         let harmless = changes(&[], &[("history.size", "5")]);
         assert!(harmless.has_changes && !harmless.must_all_reconnect && harmless.names.is_empty());
-        let namespaces = ("namespaces", "/");
+        let namespaces = ("namespaces", "/a");
         assert_eq!(changes(&[], &[namespaces, ("history.size", "5")]).names, ["namespaces"], "it affects some clients");
         assert_eq!(changes(&[], &[namespaces, ("can", "none")]).names, ["can"], "it makes all clients reconnect");
     }

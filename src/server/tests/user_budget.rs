@@ -52,6 +52,7 @@ impl Nodes {
         let mut config =
             Config { auth: Some(Auth::Jwt), user_info: Some("info".to_owned()), can, relay, ..Config::default() };
         config.jwt.keys = vec![keys.path().display().to_string()];
+        config.rights.rooms = vec!["*".to_owned()];
         config.limits.history_per_user = STORAGE_BUDGET_BYTES;
         config.limits.text = TEXT_BYTES;
         config.history.size = HISTORY_SIZE as _;

@@ -41,7 +41,7 @@ test(
         cluster.settings,
         Object.fromEntries(["hook", "backend", "webhook"].map((name) => [`${name}.url`, `${backend.url}/${name}`])),
         {
-          "backend.check": "message",
+          "backend.check": "message,react",
           "backend.forward": "search",
           "user-info": "info",
           "hook.timeout": "60s",

@@ -114,7 +114,7 @@ test(
       "backend.secret-file": secretFile,
       "backend.url": url,
       "webhook.url": url,
-      "backend.check": "message,edit",
+      "backend.check": "message,edit,react",
       "backend.forward": "search",
       "hook.timeout": "60s",
     };

@@ -49,7 +49,7 @@ async function measure(port, clusters) {
   const [url, actions] = [`http://127.0.0.1:${port}/`, { "bare request": () => call(port, "/", message) }];
   for (const [name, settings] of Object.entries({
     plain: {},
-    check: { "backend.url": url, "backend.check": "message" },
+    check: { "backend.url": url, "backend.check": "message,react" },
     webhook: { "webhook.url": url },
   })) {
     const cluster = (clusters[name] = await Cluster.start({ start: false }));

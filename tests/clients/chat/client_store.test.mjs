@@ -340,7 +340,7 @@ test(
       writeFileSync(secret, newWebhookSecret());
       Object.assign(cluster.settings, {
         "backend.url": backend.url,
-        "backend.check": "message,edit",
+        "backend.check": "message,edit,react",
         "backend.secret-file": secret,
       });
       node.start();

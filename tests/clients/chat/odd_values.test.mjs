@@ -175,7 +175,7 @@ test(
 
 test(
   "a packet that cannot be parsed is counted once, and logged with a throttle",
-  withCluster({ nodes: 1 }, async ({ cluster, step }) => {
+  withCluster({ nodes: 1, settings: { namespaces: "/,/group-chat" } }, async ({ cluster, step }) => {
     const [node] = cluster.nodes;
     const counted = async () =>
       Number((await http(node.admin, "/metrics")).text.match(/^moim_packets_malformed_total (\d+)/m)[1]);

@@ -14,7 +14,7 @@ import { http } from "../harness/http.mjs";
 import { releases, sampleOf, skipWithoutRelease, unpack } from "../harness/releases.mjs";
 
 const DAY = 86_400_000;
-const settings = { ...CAN_ALL, "history.size": 5000, "history.ttl": "100d" };
+const settings = { ...CAN_ALL, namespaces: "/,/group-chat", "history.size": 5000, "history.ttl": "100d" };
 const connect = (node, ...users) => Promise.all(users.map((user) => Client.ready(node.url, { user })));
 const say = async (client, room, text) => ({ room, id: (await client.ok("message", { room, text })).id });
 const textsOf = async (client, request) => (await client.ok("history", request)).messages.map(({ text }) => text);

@@ -11,7 +11,7 @@ import { withCluster } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
 import { freePort } from "../harness/ports.mjs";
 
-const settings = { "history.size": 3000, "history.ttl": "36500d" };
+const settings = { namespaces: "/,/group-chat", "history.size": 3000, "history.ttl": "36500d" };
 const AT = 1512085950000;
 const lines = (messages) =>
   messages.map((message) => JSON.stringify({ room: "lobby", user: "old", text: "ok", ...message })).join("\r\n");

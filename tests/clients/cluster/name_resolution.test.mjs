@@ -58,7 +58,7 @@ class NamedServices {
         : { "jwt.keys": named("keys", this.keyServer), "jwt.plain-http": true }),
       "backend.url": named("backend", this.backend),
       "webhook.url": named("webhook", this.backend),
-      "backend.check": "message",
+      "backend.check": "message,react",
       "backend.secret-file": this.backend.secretFile,
       "hook.timeout": "60s",
     };

@@ -278,7 +278,7 @@ test(
     backend.check = () => refusal("forbidden");
     const settings = {
       "backend.url": backend.url,
-      "backend.check": "message",
+      "backend.check": "message,react",
       "backend.secret-file": backend.secretFile,
     };
     cluster.settings = { ...cluster.settings, ...settings };
@@ -376,7 +376,7 @@ test(
     backend.check = () => refusal("forbidden");
     const checkedBy = (url) => ({
       MOIM_BACKEND_URL: url,
-      MOIM_BACKEND_CHECK: "message",
+      MOIM_BACKEND_CHECK: "message,react",
       MOIM_BACKEND_SECRET_FILE: backend.secretFile,
     });
 

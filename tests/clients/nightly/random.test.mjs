@@ -21,6 +21,7 @@ const SEED = Number(process.env.MOIM_TEST_SEED ?? 8758);
 const ENOUGH = { node: 6, links: 5, client: 80, acked: 400, recovered: 150, doubles: 5 };
 
 const SETTINGS = {
+  namespaces: "/,/group-chat",
   "node.timeout": "2s",
   "node.isolation": "4s",
   "ping.interval": "3s",

@@ -17,7 +17,7 @@ test(
   "browsing the dashboard",
   { skip },
   withCluster(
-    { nodes: 1 },
+    { nodes: 1, settings: { namespaces: "/,/group-chat" } },
     async ({
       cluster,
       cluster: {

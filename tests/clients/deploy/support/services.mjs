@@ -58,7 +58,7 @@ export class Services {
     };
     const backend = {
       "backend.url": this.backend.url,
-      "backend.check": ["message"],
+      "backend.check": ["message", "react"],
       "backend.secret-file": [this.backend.secretFile],
     };
     return { origins: [ORIGIN], ...auth[this.auth], ...(this.usesBackend && backend) };

@@ -1,7 +1,7 @@
 // A program that is written for Socket.IO's own recovery, as its manual shows. Only its last line knows of moim.
 import { config, createIo, serve } from "../runtime.mjs";
 
-const io = createIo({ connectionStateRecovery: {} });
+const io = createIo({ connectionStateRecovery: { skipMiddlewares: false } });
 io.use((socket, next) => {
   socket.data.user = socket.handshake.auth.user;
   socket.data.messages = 0;
