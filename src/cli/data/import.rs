@@ -20,6 +20,7 @@ mod dry_run;
 mod extended_json;
 mod external_sort;
 mod extra_fields;
+mod field_choices;
 mod field_map;
 mod json_stream;
 mod lines;
@@ -43,7 +44,6 @@ use clap::Args;
 use self::{
     bad_lines::BadLines,
     batches::Batcher,
-    extra_fields::ExtraFields,
     newest_first::FileOrder,
     objects::Objects,
     own_export::{CheckedExport, ExportImporter, ExportOptions},
@@ -71,8 +71,9 @@ const SORT_BUFFER_BYTES: usize = 8 << 20;
 #[command(after_help = r#"Each JSON object or CSV row is one message:
   {"room":"lobby","user":"ada","text":"hello","time":"2024-05-01T09:30:00Z"}
 
-Any extra fields are kept, and members can see them. The time can also be a
-Unix timestamp. Nobody is notified, and a second run adds only what is missing.
+Every other field needs --keep or --drop; a run without them lists the names.
+The time can also be a Unix timestamp. Nobody is notified, and a second run adds
+only what is missing.
 The history.ttl and history.size settings must be high enough for the messages.
 
 A file written by "moim export" also restores members, conversations,
@@ -81,11 +82,11 @@ reactions, read marks, blocks and bans, and its messages keep their ids.
 Examples:
   moim import history.jsonl
   moim import --dry-run --time-zone Europe/Berlin --map user=Author history.csv
-  moim import --room general --map user=author.name --map text=body log.json.gz"#)]
+  moim import --room general --map user=author.name --drop author log.json.gz"#)]
 pub struct ImportCommand {
     #[command(flatten)]
     source: ImportSource,
-    /// Check the file against the cluster's limits and list its extra fields, without importing it
+    /// Check the file against the cluster's limits, without importing it
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -105,6 +106,7 @@ struct ImportSource {
 
 impl ImportCommand {
     pub async fn run(self) -> Result<(), CliError> {
+        self.source.options.choices.check_conflicts()?;
         let input = open_input(&self.source.file).map_err(|error| self.source.read_error(error))?;
         let mut admin = self.admin.clone().open_client_for_change().await?;
         // Report a wrong address or token before reading a large file.
@@ -154,8 +156,8 @@ impl ImportCommand {
         is_earlier_state: bool,
     ) -> Result<(), CliError> {
         if !self.source.options.are_default() {
-            let why = "a moim export is imported as is, so leave out --ns, --room, --map and the time options. \
-                       To import only a part, export only that part";
+            let why = "a moim export is imported as is, so leave out --ns, --room, --map, --keep, --drop and the time \
+                       options. To import only a part, export only that part";
             return Err(CliError::Usage(why.to_owned()));
         }
         let export = CheckedExport::read(objects, is_earlier_state, |error| self.source.read_error(error))?;
@@ -170,7 +172,6 @@ impl ImportSource {
         let mut records = RecordSort::new(SORT_BUFFER_BYTES);
         let mut counter = RoomCounter::new();
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
-        let mut extra_fields = ExtraFields::default();
         let mut file_order = FileOrder::default();
         let mut location = Location::default();
         let mut bad_lines = BadLines::default();
@@ -181,7 +182,6 @@ impl ImportSource {
             location = location.next(line);
             match json.and_then(|json| parser.parse(location, &json)) {
                 Ok(record) => {
-                    extra_fields.add(record.fields.as_deref().unwrap_or_default());
                     file_order.add(&record);
                     counter.add(&record.room).map_err(sort_error)?;
                     records.push(record.bytes(), record).map_err(sort_error)?;
@@ -199,10 +199,11 @@ impl ImportSource {
         } else if let Err(why) = parser.check_fields_matched() {
             return Err(CliError::Usage(format!("nothing was imported; {why}")));
         }
-        parser.into_warnings().lines().for_each(|warning| print_error(&warning));
+        let (warnings, choices) = parser.finish();
+        warnings.lines().for_each(|warning| print_error(&warning));
         file_order.notices().for_each(print_error);
-        if let Some(notice) = extra_fields.notice() {
-            print_error(&notice);
+        if !has_no_objects {
+            choices.check_complete()?;
         }
         Ok((records, file_order, counter.finish().map_err(sort_error)?))
     }

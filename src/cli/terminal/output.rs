@@ -107,10 +107,13 @@ pub fn pluralize(number: u64, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
-/// Replaces control characters, which could manipulate a terminal, and bidirectional marks, which could reverse text.
+/// True for control characters, which could manipulate a terminal, and bidirectional marks, which could reverse text.
+pub fn is_unsafe_for_terminal(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 pub fn sanitize_for_terminal(text: impl AsRef<str>) -> String {
-    let is_mark = |c: char| matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    text.as_ref().chars().map(|c| if c.is_control() || is_mark(c) { ' ' } else { c }).collect()
+    text.as_ref().replace(is_unsafe_for_terminal, " ")
 }
 
 /// Pads text to `width` columns. `format!` cannot be used, because its padding panics above 65,535.

@@ -49,7 +49,7 @@ async function member(node, user, info) {
 }
 
 const IMPORTED = `{"room":"old","user":"ada","time":${Date.now()},"text":${ODD},"quote":${ODD}}`;
-const importOddLine = (node) => moim(["import", ...adminOf(node)], { input: IMPORTED });
+const importOddLine = (node) => moim(["import", "--keep=quote", ...adminOf(node)], { input: IMPORTED });
 
 /// Stores the odd value in every possible place. Returns the id of Ada's message.
 async function storeOddValues(node) {

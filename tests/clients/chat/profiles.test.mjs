@@ -44,6 +44,11 @@ test(
         const input = JSON.stringify(profiles, null, 2);
         await moim(["user", "import-profiles", "-", ...adminOf(node)], { input, code: 2 });
       }
+      const input = JSON.stringify({ user: "bob", info: "Wrong", email: "bob@example.com" });
+      assert.match(
+        await moim(["user", "import-profiles", "-", ...adminOf(node)], { input, code: 2 }),
+        /unknown field `email`/,
+      );
       assert.equal((await infosOf(ada)).bob, "Bob");
     });
 

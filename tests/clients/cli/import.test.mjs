@@ -26,7 +26,7 @@ test(
     const exported = lines([
       { text: "third", time: "2017-11-30T23:52:31Z", user: "eve" },
       { text: "second", ts: "1512085950.000216" },
-      { text: "first", at: AT, id: 7, type: "note" },
+      { text: "first", at: AT, id: 7, fields: { type: "note" } },
       { ns: "/group-chat", time: AT },
     ]);
 

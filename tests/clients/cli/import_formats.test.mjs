@@ -68,9 +68,13 @@ test(
     await step("a missing or null text is empty, unless every line lacks the field", async () => {
       const pictures = [{ text: undefined, Room: "elsewhere" }, { text: null }, {}];
       for (const [room, input, flags] of [
-        ["picture-lines", lines(...pictures)],
-        ["picture-array", JSON.stringify(pictures.map(message), null, 2)],
-        ["picture-mapped", lines({ body: {} }, { body: null }, { body: { plain: "ok" } }), ["--map=text=body.plain"]],
+        ["picture-lines", lines(...pictures), ["--drop=Room"]],
+        ["picture-array", JSON.stringify(pictures.map(message), null, 2), ["--drop=Room"]],
+        [
+          "picture-mapped",
+          lines({ body: {} }, { body: null }, { body: { plain: "ok" } }),
+          ["--map=text=body.plain", "--drop=text"],
+        ],
       ]) {
         assert.match(await run(room, input, flags), /and 1 other: the message has no text/);
         assert.deepEqual(await texts(room), ["", "", "ok"]);
@@ -80,23 +84,6 @@ test(
         /missing from every line.*--map text=/,
       );
       assert.match(await run("misnamed", lines({}), ["--map=text=body"], 2), /no line matches --map text=body/);
-    });
-
-    await step("the dry run and the import list the extra fields that members will see", async () => {
-      const author = { name: "ada", email: "ada@example.com" };
-      const input = lines(
-        { user: undefined, author },
-        { user: undefined, author, id: 1, fields: { ip: "x" }, files: [{ url: "x" }] },
-      );
-      for (const flags of [["--dry-run"], []]) {
-        assert.match(
-          await run("extra", input, ["--map=user=author.name", ...flags]),
-          /fields: author.email, author.name, files.url, ip, original_id\n/,
-        );
-        assert.match(await run("extra", `user,text,time,ip,unused\nada,hi,${AT},x,`, flags), /fields: ip\n/);
-        assert.doesNotMatch(await run("extra", lines({}), flags), /fields/);
-      }
-      assert.match(await run("extra", lines({ votes: { ...Array(500).fill(1) } }, { zip: 1 })), /, zip, and more\n/);
     });
 
     await step("doubled backslashes are named, and never removed", async () => {
@@ -169,7 +156,7 @@ test(
     });
 
     await step("a dry run changes nothing, and agrees with the import on both sides of each limit", async () => {
-      const sized = (bytes) => ({ text: "x".repeat(bytes - '"""n":1'.length), n: 1 });
+      const sized = (bytes) => ({ text: "x".repeat(bytes - '"""n":1'.length), fields: { n: 1 } });
       const inMinutes = (minutes) => ({ time: Date.now() + minutes * 60_000 });
       for (const [room, good, bad, code, cause] of [
         ["ns", [{}], [{}, { ns: "/nowhere" }], 2, /line 2: there is no namespace/],

@@ -219,7 +219,7 @@ test(
     });
 
     await step("a deletion is also reported for another chat's messages", async () => {
-      const input = jsonLines(messages("foreign"));
+      const input = jsonLines(messages("foreign").map((message) => ({ ...message, type: undefined })));
       assert.match(
         await importWithInterference(node, input, () => deleteRoom(node, "foreign")),
         /warning: room "foreign" contains only \d+ of 1500/,

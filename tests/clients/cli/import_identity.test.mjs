@@ -74,32 +74,47 @@ test(
     await step("lines with one id that differ only in a field are all imported", async () => {
       for (const summary of [/Imported 2 messages/, /Imported 0 messages/]) {
         assert.match(
-          await run(node, "joined", [
-            { id: 1, file: "a" },
-            { id: 1, file: "b" },
-          ]),
+          await run(
+            node,
+            "joined",
+            [
+              { id: 1, file: "a" },
+              { id: 1, file: "b" },
+            ],
+            "--keep=file",
+          ),
           summary,
         );
       }
     });
 
     await step("a line's original_id is not its id", async () => {
-      await run(node, "forwards", [{ original_id: 5, text: "a" }]);
-      await run(node, "forwards", [
-        { id: 5, text: "b" },
-        { id: 6, original_id: 5, text: "b" },
-      ]);
-      await run(node, "forwards", [{ id: 7, original_id: 5, text: "c" }]);
+      await run(node, "forwards", [{ original_id: 5, text: "a" }], "--keep=original_id");
+      await run(
+        node,
+        "forwards",
+        [
+          { id: 5, text: "b" },
+          { id: 6, original_id: 5, text: "b" },
+        ],
+        "--keep=original_id",
+      );
+      await run(node, "forwards", [{ id: 7, original_id: 5, text: "c" }], "--keep=original_id");
       assert.deepEqual(await texts(node, "forwards"), [..."abbc"]);
     });
 
     await step("a known content under a new id is skipped if the line has its old id, and else reported", async () => {
       assert.doesNotMatch(await run(node, "renumbered", [{ _id: "a" }, { _id: "b" }]), /warning/);
       assert.match(
-        await run(node, "renumbered", [
-          { id: 1, _id: "a" },
-          { id: 2, _id: "b" },
-        ]),
+        await run(
+          node,
+          "renumbered",
+          [
+            { id: 1, _id: "a" },
+            { id: 2, _id: "b" },
+          ],
+          "--keep=_id",
+        ),
         /Imported 0 messages/,
       );
       assert.match(
@@ -195,8 +210,8 @@ test(
     assert.match(await run(node, "slack", [{ id: "1512085950.000216", text: "edited" }]), /Imported 0 messages/);
     for (const text of ["ok", "edited"])
       assert.match(await run(node, "deleted", [{ id: 1, text }]), /Imported 0 messages/);
-    assert.match(await run(node, "equal", equal(0), "--map=id=key"), /Imported 0 messages/);
-    assert.match(await run(node, "equal", equal(100)), /Imported 40 messages/);
+    assert.match(await run(node, "equal", equal(0), "--map=id=key", "--keep=id"), /Imported 0 messages/);
+    assert.match(await run(node, "equal", equal(100), "--keep=key"), /Imported 40 messages/);
     // The cursor of another room must not make this room skip its ids.
     const resume = { ns: "/", room: "long", after: Number.MAX_SAFE_INTEGER };
     assert.equal((await post(node, "mixed", [{ id: 1, text: "edited", at: AT }], resume)).json.imported, 0);

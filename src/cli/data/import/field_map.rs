@@ -83,6 +83,18 @@ impl FieldMap {
         self.names(field).any(|name| name.eq_ignore_ascii_case(column))
     }
 
+    /// True if some field is looked up at this dotted path.
+    pub fn reads(&self, path: &str) -> bool {
+        Field::ALL.into_iter().any(|field| self.matches(field, path))
+    }
+
+    /// True if some field is looked up inside the object at this dotted path.
+    pub fn reads_part_of(&self, path: &str) -> bool {
+        let mut parents =
+            self.mappings.iter().flat_map(|(_, name)| name.match_indices('.').map(|(dot, _)| &name[..dot]));
+        parents.any(|parent| parent.eq_ignore_ascii_case(path))
+    }
+
     /// Finds the best member for a field. Avoids `null` above all, then an empty string (except for the text), then a
     /// case-insensitive match. Among equals, the earlier name wins.
     pub fn find<'a>(&self, field: Field, object: &'a RawJsonObject) -> Option<Member<'a>> {

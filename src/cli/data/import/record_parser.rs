@@ -1,8 +1,6 @@
 //! Parses one JSON object from an import file into a [`Record`], with errors that say how to fix the file.
 //!
-//! Each [`Field`] comes from one *member* (name and value) of the object. The other members become *extra fields*.
-
-use std::collections::HashSet;
+//! Each [`Field`] comes from one *member* (name and value) of the object. The other members are *extra fields*.
 
 use clap::Args;
 use moim_raft::{
@@ -14,19 +12,18 @@ use super::{
     backslashes::{self, Backslashes},
     cells,
     extended_json::unwrap_scalar,
+    extra_fields::ExtraFields,
+    field_choices::{ChoiceOptions, FieldChoices},
     field_map::{Case, Field, FieldMap, Member},
     record::{Location, Record},
     time::TimeOptions,
     warnings::Warnings,
 };
 use crate::{
-    admin::import_types::{check_imported_room, is_reserved_field, parse_source_id},
+    admin::import_types::{check_imported_room, parse_source_id},
     json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep, minify_json, name_from_json},
     socketio::invalid_name_message,
 };
-
-/// Prepended to an extra field's name if it is already taken, or reserved by the server like `id`.
-const FIELD_ESCAPE: &str = "original_";
 
 #[derive(Args)]
 pub struct ParseOptions {
@@ -39,12 +36,18 @@ pub struct ParseOptions {
     #[command(flatten)]
     pub map: FieldMap,
     #[command(flatten)]
+    pub choices: ChoiceOptions,
+    #[command(flatten)]
     time: TimeOptions,
 }
 
 impl ParseOptions {
     pub fn are_default(&self) -> bool {
-        self.ns == "/" && self.room.is_none() && self.map == FieldMap::default() && self.time == TimeOptions::default()
+        self.ns == "/"
+            && self.room.is_none()
+            && self.map == FieldMap::default()
+            && self.choices == ChoiceOptions::default()
+            && self.time == TimeOptions::default()
     }
 }
 
@@ -53,6 +56,7 @@ pub struct RecordParser<'a> {
     is_csv: bool,
     /// Required fields that no object has contained yet: the text, and those given with `--map`.
     unmatched_fields: Vec<Field>,
+    choices: FieldChoices,
     backslashes: Backslashes,
     warnings: Warnings,
 }
@@ -60,7 +64,14 @@ pub struct RecordParser<'a> {
 impl<'a> RecordParser<'a> {
     pub fn new(options: &'a ParseOptions, is_csv: bool) -> Self {
         let unmatched_fields = options.map.mapped_fields().chain([Field::Text]).collect();
-        Self { options, is_csv, unmatched_fields, backslashes: Backslashes::Absent, warnings: Warnings::default() }
+        Self {
+            options,
+            is_csv,
+            unmatched_fields,
+            choices: FieldChoices::new(&options.choices),
+            backslashes: Backslashes::Absent,
+            warnings: Warnings::default(),
+        }
     }
 
     pub fn parse(&mut self, Location { line, index }: Location, json: &str) -> Result<Record, String> {
@@ -75,11 +86,17 @@ impl<'a> RecordParser<'a> {
         let time = self.match_field(Field::Time, line, &object)?;
         let id = self.match_field(Field::Id, line, &object)?;
 
-        // Three members stay extra fields even though they matched: the id and Slack's `ts`, because replies refer to
-        // them, and a `null` namespace under any name but `ns`.
-        let consumed_ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
-        let consumed_time = time.filter(|time| time.name != Some("ts"));
-        let consumed_names = [consumed_ns, room, user, text, consumed_time].map(|member| member?.name);
+        // Replies refer to the id, or to Slack's `ts`, so these two also become custom fields.
+        let (ts, other_time) =
+            if time.is_some_and(|time| time.name == Some("ts")) { (time, None) } else { (None, time) };
+        let extra_fields = ExtraFields {
+            map: &self.options.map,
+            choices: &mut self.choices,
+            is_csv: self.is_csv,
+            consumed: &[ns, room, user, text, other_time].map(|member| Some(member?.json)),
+            references: &[id, ts].map(non_null_json),
+        };
+        let fields = extra_fields.collect(&object);
 
         let ns = self.parse_name(Field::Ns, ns, &object, Namespace::new)?;
         let room = self.parse_name(Field::Room, room, &object, Room::new)?;
@@ -89,7 +106,6 @@ impl<'a> RecordParser<'a> {
         };
         let time = non_null_json(time).ok_or_else(|| describe_missing(Field::Time, &self.options.map, &object))?;
         let micros = self.parse_time(line, time)?;
-        let is_empty_cell = |json: &str| self.is_csv && json == "null";
         let record = Record {
             room: (ns, room),
             user,
@@ -98,7 +114,7 @@ impl<'a> RecordParser<'a> {
             line,
             index,
             id: non_null_json(id).and_then(|json| self.parse_id(json)),
-            fields: extra_fields(&object, |name, json| consumed_names.contains(&Some(name)) || is_empty_cell(json)),
+            fields,
         };
         if !self.is_csv && non_null_json(text).is_none() {
             self.warnings.add(line, "the message has no text, so it is imported with an empty one");
@@ -117,12 +133,12 @@ impl<'a> RecordParser<'a> {
         Err(format!("no line matches {}", flags.join(" or ")))
     }
 
-    pub fn into_warnings(mut self) -> Warnings {
+    pub fn finish(mut self) -> (Warnings, FieldChoices) {
         if let Backslashes::Doubled { first_line } = self.backslashes {
             let effect = "Otherwise, line breaks are imported as a literal \\n";
             self.warnings.add(first_line, &format!("{}. {effect}", backslashes::CAUSE));
         }
-        self.warnings
+        (self.warnings, self.choices)
     }
 
     /// Finds the member that supplies `field`, records the field as matched, and warns if the member looks suspicious.
@@ -176,7 +192,7 @@ impl<'a> RecordParser<'a> {
         if was_ignored && self.older_releases_could_import(object) {
             let name = member.name.unwrap_or_default();
             let advice = format!("to use it in place of --{field}, add --map {field}={name}");
-            self.warnings.add(line, &format!("\"{name}\" is only kept as a field; {advice}"));
+            self.warnings.add(line, &format!("\"{name}\" counts as an extra field; {advice}"));
             return true;
         }
         false
@@ -272,42 +288,6 @@ fn decode_name(field: Field, json: &str) -> Result<String, String> {
     }
 }
 
-/// Collects the members that are not omitted into a JSON object with unique keys. A nested `fields` object is
-/// flattened, because the admin API writes messages in that form.
-fn extra_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool) -> Option<String> {
-    let nested = object.get("fields").and_then(RawJsonObject::read);
-    let mut members = distinct_members(object);
-    let is_flattened = |name: &str| name == "fields" && nested.is_some();
-    members.retain(|(name, json)| !is_omitted(name, json) && !is_flattened(name));
-    members.extend(nested.iter().flat_map(distinct_members));
-
-    // Assign the keys in reverse, so that in a conflict the nested member keeps its name.
-    let original_names: HashSet<&str> = members.iter().map(|(name, _)| *name).collect();
-    let mut keys = HashSet::new();
-    let mut written = Vec::new();
-    for (name, json) in members.into_iter().rev() {
-        let mut key = name.to_owned();
-        let is_name_of_another = |key: &str| key != name && original_names.contains(key);
-        while is_reserved_field(&key.to_lowercase()) || keys.contains(&key) || is_name_of_another(&key) {
-            key.insert_str(0, FIELD_ESCAPE);
-        }
-        written.push(format!("\"{key}\":{}", minify_json(json)));
-        keys.insert(key);
-    }
-    written.reverse();
-    (!written.is_empty()).then(|| format!("{{{}}}", written.join(",")))
-}
-
-/// Among duplicates the last value wins, as in `JSON.parse`.
-fn distinct_members<'a>(object: &'a RawJsonObject) -> Vec<(&'a str, &'a str)> {
-    let mut members: Vec<_> = object.members().collect();
-    let mut seen = HashSet::with_capacity(members.len());
-    members.reverse();
-    members.retain(|(name, _)| seen.insert(*name));
-    members.reverse();
-    members
-}
-
 fn describe_missing(field: Field, map: &FieldMap, object: &RawJsonObject) -> String {
     let advice = if object.get("messages").is_some_and(|json| json.starts_with('[')) {
         "to import this object's \"messages\" array, extract it with \"jq -c .messages[] FILE\"".to_owned()
@@ -385,13 +365,13 @@ mod tests {
 
     #[test]
     fn line_that_older_releases_could_import_keeps_the_default_room() {
-        let options = options("--room general");
+        let options = options("--room general --keep Room --keep NS");
         let mut parser = RecordParser::new(&options, false);
         let json = r#"{"Room":"r","NS":"/x","user":"u","text":"t","at":1512085950}"#;
         let Record { room: (ns, room), fields, .. } = parser.parse(Location::default(), json).unwrap();
         assert_eq!((ns.as_str(), room.as_str()), ("/", "general"));
         assert_eq!(fields.unwrap(), r#"{"original_Room":"r","NS":"/x"}"#);
-        assert!(parser.into_warnings().lines().any(|line| line.contains("--map room=Room")));
+        assert!(parser.finish().0.lines().any(|line| line.contains("--map room=Room")));
     }
 
     #[test]
@@ -403,7 +383,7 @@ mod tests {
             let Record { room: (_, room), user, id, .. } = parser.parse(Location::default().next(2), &json).unwrap();
             assert_eq!((room.as_str(), user.as_str(), id.as_deref()), ("a1", "5.0", Some("7")));
         }
-        let warnings: String = parser.into_warnings().lines().collect();
+        let warnings: String = parser.finish().0.lines().collect();
         assert!(warnings.contains("line 2 and 1 other: NULL"), "the text NULL is doubtful: {warnings}");
         assert!(warnings.contains("not the name 7"), "the user 5.0 is doubtful: {warnings}");
     }
@@ -411,7 +391,7 @@ mod tests {
     #[test]
     fn no_key_is_stored_twice() {
         let json = r#"{"user":"u","text":"","at":1512085950,"id":1,"a":2,"a":3,"fields":{"original_id":4,"a":5}}"#;
-        let fields = parse("--room r", json).unwrap().fields.unwrap();
+        let fields = parse("--room r --keep a", json).unwrap().fields.unwrap();
         assert_eq!(fields, r#"{"original_original_id":1,"original_a":3,"original_id":4,"a":5}"#);
     }
 
@@ -427,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn other_fields_are_kept_and_reserved_names_are_escaped() {
+    fn references_and_explicit_fields_are_kept_and_reserved_names_are_escaped() {
         let json =
             r#"{"user":42,"text":"\u00e9","ts":"1512085950.000216","ID":12345678901234567890,"fields":{"n": 1.0}}"#;
         let record = parse("--room general", json).unwrap();
@@ -436,17 +416,11 @@ mod tests {
     }
 
     #[test]
-    fn slack_call_and_name_that_looks_escaped_are_kept_as_fields() {
+    fn slack_call_and_name_that_looks_escaped_are_extra_fields() {
         let json = r#"{"user":1234567890123456789,"text":"","time":1512085950,"room":{},"id":1,"original_id":2}"#;
-        let record = parse("--room general", json).unwrap();
+        let record = parse("--room general --keep room --keep original_id", json).unwrap();
         assert_eq!((record.room.1.as_str(), record.user.as_str()), ("general", "1234567890123456789"));
         assert_eq!(record.fields.unwrap(), r#"{"original_room":{},"original_original_id":1,"original_id":2}"#);
-    }
-
-    #[test]
-    fn null_namespace_is_kept_as_a_field() {
-        let json = r#"{"room":"r","user":"u","text":"","time":1512085950,"namespace":null}"#;
-        assert_eq!(parse("", json).unwrap().fields.unwrap(), r#"{"namespace":null}"#);
     }
 
     #[test]
