@@ -22,7 +22,7 @@ use crate::{
         },
         budget::UserBudgets,
         delivery::seats::{PendingAttachGuard, Seats},
-        external::{commit_change::ExternalChangeError, post_message::ExternalMessage},
+        external::commit_change::ExternalChangeError,
         request::{
             app_event::{AppHandlerEvent, SocketEnd},
             client_event::{ClientEvent, event_bytes},
@@ -400,11 +400,6 @@ impl Seats {
     #[doc(hidden)] pub fn transports(&self) -> Vec<(Transport, Vec<Arc<Seat>>)> { self.clients.all().into_iter().map(|client| (client.transport, client.seats)).collect() }
     #[doc(hidden)] pub fn readable(&self, epoch: &SessionEpoch) -> Vec<Room> { self.readable_rooms(epoch) }
     #[doc(hidden)] pub fn volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &EncodedEvent) { self.send_volatile(ns, room, except, event) }
-}
-
-#[rustfmt::skip]
-impl ExternalMessage<'_> {
-    #[doc(hidden)] pub fn command(self, bytes_max: usize) -> Result<Command, ChatRefusal> { self.into_command(bytes_max) }
 }
 
 #[rustfmt::skip]

@@ -84,12 +84,13 @@ use self::{
     budget::{UserBudget, UserBudgets},
     delivery::seats::Seats,
     request::read_marks::PendingReadMarks,
+    wire::message_rules::MessageRules,
 };
 use crate::{
     auth::Authenticator,
     backend::event_hooks::EventHooks,
     client::Transports,
-    config::{Ability, TextType},
+    config::Ability,
     observe::metrics::Metrics,
     session::{
         Sessions,
@@ -123,7 +124,6 @@ pub struct ChatState {
     /// The application's backend, if it checks or handles events.
     pub(crate) hooks: Option<EventHooks>,
     pub settings: ChatSettings,
-    pub(crate) text_type: TextType,
     pub(crate) user_pattern_warnings: delivery::user_patterns::UserPatternWarnings,
 
     // The remaining fields are handles to parts of `sessions`. They stay because they are public in released versions.
@@ -146,7 +146,7 @@ pub struct ChatState {
 #[doc(hidden)]
 pub struct ChatSettings {
     pub node_name: String,
-    pub text_bytes_max: usize,
+    pub(crate) message_rules: MessageRules,
     pub queue_bytes_max: usize,
     pub replay: moim_raft::state::replay::ReplayLimit,
     pub relay: Vec<String>,

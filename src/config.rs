@@ -310,7 +310,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// The type of `text` that clients may send in messages and edits.
+/// The type of `text` in new messages, edits and imports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TextType {

@@ -11,7 +11,7 @@ mod write;
 
 use moim_raft::{
     backup::ExportSelection,
-    command::{ExportRecord, Position, Stamp},
+    command::{ExportRecord, ExportedMessage, Position, Stamp},
 };
 
 pub use self::{
@@ -37,6 +37,13 @@ pub struct ExportHeader {
     /// Time of the exported state.
     pub at: Stamp,
     pub selection: ExportSelection,
+}
+
+impl ExportHeader {
+    /// True if the text is the `null` that a user's export has for an edit that the user may not read.
+    pub fn withholds_text_of(&self, message: &ExportedMessage) -> bool {
+        self.selection.user.is_some() && message.edited.is_some() && message.text == "null"
+    }
 }
 
 /// A line after the header.

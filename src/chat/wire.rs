@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `payload`, `names` | parses a client's payload, and the room and user names in an operator's request |
+//! | `message_rules` | checks a message's text and custom fields |
 //! | `server_events` | encodes events and acks for clients |
 //! | `cluster_events` | encodes events for backends |
 //! | `custom_fields` | merges a client's fields with the server's |
@@ -10,6 +11,7 @@
 
 pub mod cluster_events;
 mod custom_fields;
+pub(crate) mod message_rules;
 pub(crate) mod names;
 pub(crate) mod payload;
 pub mod refusal;

@@ -241,7 +241,7 @@ keys! { in_config {
     "can" = "react,read", can as abilities "ABILITY,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Optional client abilities: any of edit, delete, react, read, direct and receipts, or all, or none";
     "user-info" = "", user_info as claim_or_none "NAME", Reconnect, Rule + Broadcast: "Token claim or auth hook field to show to other members, along with when the user was last online";
 } only_in_full_config {
-    "text-type" = "string", text_type as text_type "any|string", Stay, Rule: "Type of text that clients may send in messages and edits: any JSON value, or only a string";
+    "text-type" = "string", text_type as text_type "any|string", Stay, Rule: "Type of text in new messages, edits and imports: any JSON value, or only a string";
 } in_config {
     "tls.cert" = "", tls.cert as path_or_none "FILE", Reconnect, Rule + SetByDev: "PEM certificate chain for the client port; reloaded on change";
     "tls.key" = "", tls.key as path_or_none "FILE", Reconnect, Rule + SetByDev: "Private key for tls.cert";
@@ -397,7 +397,7 @@ pub(super) fn default_config() -> FullConfig {
     let mut config = FullConfig {
         base,
         path: String::new(),
-        text_type: TextType::Any,
+        text_type: TextType::String,
         history_grace: zero,
         take_votes: false,
         backend: Default::default(),

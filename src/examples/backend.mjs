@@ -30,7 +30,7 @@ function refuse(code, message) {
 
 /**
  * Allows, refuses or changes an event of a client, before moim stores it.
- * @param {{ event: string, user: string, room: string | null, text?: unknown, fields?: object, mid?: unknown, emoji?: string }} request
+ * @param {{ event: string, user: string, room: string | null, text?: string, fields?: object, mid?: unknown, emoji?: string }} request
  */
 function check({ event, user, room, text, fields, mid, emoji }) {
   if (event === "join" && room === "staff" && user !== "ada") return refuse("staff_only", "ask ada");
@@ -38,9 +38,8 @@ function check({ event, user, room, text, fields, mid, emoji }) {
   // Members see more than the text: a client chooses the other fields, the mid and the emoji too.
   if (JSON.stringify([fields, mid, emoji]).includes(RUDE_WORD)) return refuse("rude", "be friendly");
 
-  // A join and a reaction have no text. The text of a message can be any JSON.
+  // A join and a reaction have no text.
   if (text === undefined) return { ok: true };
-  if (typeof text !== "string") return refuse("no_text", "send plain text");
   return { ok: true, text: text.replaceAll(RUDE_WORD, "****") };
 }
 

@@ -39,11 +39,9 @@ def check(request: dict) -> dict:
         if RUDE_WORD in str(request.get(name)):
             return refuse("rude", "be friendly")
 
-    # A join and a reaction have no text. The text of a message can be any JSON.
+    # A join and a reaction have no text.
     if "text" not in request:
         return {"ok": True}
-    if not isinstance(request["text"], str):
-        return refuse("no_text", "send plain text")
     return {"ok": True, "text": request["text"].replace(RUDE_WORD, "****")}
 
 

@@ -1,14 +1,14 @@
 //! A quiz on three nodes: the first player to solve a sum scores a point.
 //!
-//! The game's state is the newest message in its room, so it is the same on all nodes, survives the loss of any of
-//! them, and needs no database. The room keeps that message as long as it has a member.
+//! The game's state is a field of the newest message in its room, so it is the same on all nodes, survives the loss of
+//! any of them, and needs no database. The room keeps that message as long as it has a member.
 //!
 //! Start a node with `MOIM_AUTH=open cargo run --example game`, then connect a stock client. The `retries` option
 //! resends an answer that was lost with a node:
 //!
 //! ```js
 //! const ada = io("http://127.0.0.1:3000/quiz", { auth: { user: "ada" }, retries: 20, ackTimeout: 1000 });
-//! const play = ({ text: { round, sum: [a, b], winner } }) => {
+//! const play = ({ game: { round, sum: [a, b], winner } }) => {
 //!   if (!winner) ada.emit("answer", { round, answer: a + b }, (error, won) => console.log(round, won));
 //! };
 //! ada.on("message", play);
@@ -96,12 +96,12 @@ async fn run_referee(quiz: Namespace) {
 
 fn load_game(quiz: &Namespace) -> Option<Game> {
     let message = quiz.history(ROOM, None, 1).pop()?;
-    serde_json::from_value(message["text"].clone()).ok()
+    serde_json::from_value(message["game"].clone()).ok()
 }
 
 /// Returns false if another message already has this `mid`. An error means that the cluster is unavailable.
 async fn publish_game(quiz: &Namespace, mid: &str, game: &Game) -> Result<bool, CallError> {
-    match quiz.publish(ROOM, &json!({ "text": game, "mid": mid })).await {
+    match quiz.publish(ROOM, &json!({ "text": "", "game": game, "mid": mid })).await {
         Err(why) if why.retry => Err(why),
         published => Ok(published.is_ok()),
     }

@@ -17,7 +17,7 @@ use moim::{
     AckSender, Builder, CallError, Data, Event, FullConfig, Handlers, Namespace, SocketRef, handlers::Published,
 };
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// The room that tells all users when others come and go. Nobody writes to it.
 const PRESENCE_ROOM: &str = "everybody";
@@ -25,7 +25,7 @@ const PRESENCE_ROOM: &str = "everybody";
 #[derive(Deserialize)]
 struct PrivateMessage {
     to: String,
-    text: Value,
+    text: String,
     /// An id chosen by the client. A message that is resent with the same id appears only once.
     mid: Option<String>,
 }

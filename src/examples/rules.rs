@@ -12,7 +12,6 @@
 
 use moim::{Ability, Builder, Event, FullConfig, Handlers, SocketRef};
 use serde::Deserialize;
-use serde_json::Value;
 
 const EDITORS: [&str; 2] = ["ada", "grace"];
 const RUDE_WORDS: [&str; 2] = ["darn", "heck"];
@@ -32,8 +31,7 @@ async fn main() -> Result<(), moim::Error> {
 struct Message {
     /// `None` for a direct message.
     room: Option<String>,
-    /// Any JSON.
-    text: Value,
+    text: String,
 }
 
 /// The payload of the `react` event.
@@ -52,7 +50,7 @@ async fn check_event(socket: SocketRef, event: Event) -> Result<(), &'static str
             if room.is_some_and(|room| room.trim() == "news") && !EDITORS.contains(&socket.user()) {
                 return Err("only editors write here");
             }
-            text.to_string()
+            text
         }
         "react" => event.data::<Reaction>().map_err(|_| "a reaction has an emoji")?.emoji,
         _ => return Ok(()),

@@ -128,8 +128,8 @@ impl Namespace {
 
     /// Sends a message from the server to a room. Its `user` is `null`, and it is stored like a client's message.
     ///
-    /// The message is either a string or an object like the one that clients send: `text` can be any JSON, and other
-    /// fields are delivered with it. A `mid` makes the call idempotent, and thus safe to retry.
+    /// The message is either a string or an object like the one that clients send, whose other fields are delivered
+    /// with its `text`. A `mid` makes the call idempotent, and thus safe to retry.
     ///
     /// ```no_run
     /// # async fn f(game: moim::handlers::Namespace) -> Result<(), moim::handlers::CallError> {
@@ -169,7 +169,7 @@ impl Namespace {
         let (chat, ns) = self.wait_for_serving_node().await?;
         let user = chat.canonical_user_in(&ns, user);
         let room = chat.canonical_room(&ns, room);
-        let command = post_command_from_json(ns, room, user, &json, chat.settings.text_bytes_max)?;
+        let command = post_command_from_json(ns, room, user, &json, chat.settings.message_rules)?;
         let has_mid = matches!(command, Command::Post { mid: Some(_), .. });
         match chat.post_message(command, "(the application)").await {
             Ok((id, at)) => Ok(Published { id: id.to_string(), at }),

@@ -26,6 +26,7 @@ use crate::{
         self, Chat,
         budget::UserBudgets,
         delivery::{player::PlayObservers, seats::Seats},
+        wire::message_rules::MessageRules,
     },
     client::{
         AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy,
@@ -212,7 +213,7 @@ fn new_chat(
         .with_receipts(config.can.contains(&Ability::Receipts));
     let settings = chat::ChatSettings {
         node_name: config.name.clone(),
-        text_bytes_max: config.limits.text,
+        message_rules: MessageRules { bytes_max: config.limits.text, text_type: config.text_type },
         queue_bytes_max: limits.queue_bytes_max,
         replay: limits.replay,
         relay: config.relay.clone(),
@@ -236,7 +237,6 @@ fn new_chat(
         team: handlers.app_handlers().clone(),
         hooks,
         settings,
-        text_type: config.text_type,
         user_pattern_warnings: Default::default(),
         store: store.clone(),
         hub: sessions.hub.clone(),

@@ -25,7 +25,7 @@ async function ask(node, method, path, body) {
 
 const send = (node, method, path, body) => ask(node, method, path, body && JSON.stringify(body));
 
-const settings = { "log.filter": "info,moim::message=debug" };
+const settings = { "log.filter": "info,moim::message=debug", "text-type": "any" };
 
 test("api", withCluster({ settings }, async ({ cluster, step }) => {
   const [one, two, three] = cluster.nodes;

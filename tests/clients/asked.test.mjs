@@ -32,10 +32,10 @@ test("what clients send", withCluster({ nodes: 1, settings: SETTINGS }, async ({
     const client = await member("lobby");
     await refusal(client, "message", "hello", "bad_request", /room and text are missing.*\{ room: "lobby", text: "hello" \}/);
     await refusal(client, "message", { room: "lobby" }, "bad_request", /text is missing/);
-    await refusal(client, "message", { text: 1 }, "bad_request", /room is missing/);
-    await refusal(client, "message", { room: { name: "lobby" }, text: 1 }, "bad_request", /room is an object/);
-    await refusal(client, "message", { room: 1.5, text: 1 }, "bad_request", /room is a number that is not whole/);
-    await refusal(client, "message", { room: "lobby", text: 1, mid: 5 }, "bad_request", /mid is not a string/);
+    await refusal(client, "message", { text: "1" }, "bad_request", /room is missing/);
+    await refusal(client, "message", { room: { name: "lobby" }, text: "1" }, "bad_request", /room is an object/);
+    await refusal(client, "message", { room: 1.5, text: "1" }, "bad_request", /room is a number that is not whole/);
+    await refusal(client, "message", { room: "lobby", text: "1", mid: 5 }, "bad_request", /mid is not a string/);
     for (const event of ["join", "leave", "users", "history", "typing", "cursor"]) {
       await refusal(client, event, undefined, "bad_request", new RegExp(`room is missing.*emit\\("${event}"`));
       await refusal(client, event, Buffer.from("lobby"), "bad_request", /binary/);
@@ -58,7 +58,7 @@ test("what clients send", withCluster({ nodes: 1, settings: SETTINGS }, async ({
     const client = await Client.ready(node.url, { auth: { user: id } });
     assert.equal(client.last.user, `${id}`);
     for (const name of [room, { room }, `${room}`]) assert.equal((await client.ok("join", name)).room, `${room}`);
-    await client.ok("message", { room, text: 1 });
+    await client.ok("message", { room, text: "1" });
     await client.next("message", (message) => message.room === `${room}` && message.user === `${id}`);
     assert.equal((await client.ok("history", { room })).messages.length, 1);
     assert.deepEqual((await client.ok("users", room)).users, [{ user: `${id}`, online: true }]);
@@ -73,7 +73,7 @@ test("what clients send", withCluster({ nodes: 1, settings: SETTINGS }, async ({
     for (const payload of ["exit", "exit", { room: "exit", only: "session" }, "elsewhere"]) {
       assert.deepEqual(await client.request("leave", payload), { ok: true, room: payload.room ?? payload });
     }
-    await refusal(client, "message", { room: "exit", text: 1 }, "not_member", /join/);
+    await refusal(client, "message", { room: "exit", text: "1" }, "not_member", /join/);
   });
 
   await step("a client that is not let in is told why", async () => {
@@ -106,7 +106,7 @@ test("what clients send", withCluster({ nodes: 1, settings: SETTINGS }, async ({
 
   await step("a refusal that no ack tells comes as moim:error, a few times a second", async () => {
     const client = await member("lobby");
-    client.socket.emit("message", { room: "elsewhere", text: 1 });
+    client.socket.emit("message", { room: "elsewhere", text: "1" });
     assert.deepEqual(await client.next("moim:error"), [{ event: "message", code: "not_member", message: "join the room first" }]);
     for (let n = 0; n < 300; n++) client.socket.emit("nonsense", n);
     await client.ok("rooms");
@@ -134,8 +134,8 @@ test("what clients send", withCluster({ nodes: 1, settings: SETTINGS }, async ({
   await step("only: \"session\" concerns one tab of a user", async () => {
     const user = unique("user");
     const [tab, other, talker] = [await member("tabs", user), await member("tabs", user), await member("tabs")];
-    const heard = async (text) => {
-      const { id } = await talker.ok("message", { room: "tabs", text });
+    const heard = async (n) => {
+      const { id } = await talker.ok("message", { room: "tabs", text: `${n}` });
       await other.next("message", (message) => message.id === id);
       await tab.ok("rooms"); // behind whatever was to come before it
       return tab.messages("tabs").some((message) => message.id === id);
@@ -144,7 +144,7 @@ test("what clients send", withCluster({ nodes: 1, settings: SETTINGS }, async ({
     assert.deepEqual(await tab.ok("leave", { room: "tabs", only: "session" }), { ok: true, room: "tabs" });
     assert.equal(await heard(2), false);
     assert.deepEqual([(await tab.ok("rooms")).rooms, (await other.ok("rooms")).rooms], [[], ["tabs"]]);
-    await refusal(tab, "message", { room: "tabs", text: 1 }, "not_member", /join/);
+    await refusal(tab, "message", { room: "tabs", text: "1" }, "not_member", /join/);
     tab.dropTransport();
     assert.deepEqual([(await tab.waitReady(2)).recovered, await heard(3)], [true, false]);
     await tab.ok("join", { room: "tabs", only: "session" });

@@ -10,7 +10,7 @@ import { eventually } from "./harness/wait.mjs";
 const ID = /^[0-9a-z]{11}$/;
 const OFFSET = /^m1\.[0-9a-z]{4}\.[0-9a-z]{11}$/i;
 const NAMESPACES = ["/", "/normal-chat", "/group-chat"];
-const SETTINGS = { namespaces: NAMESPACES, "limits.rooms-per-user": 20 };
+const SETTINGS = { namespaces: NAMESPACES, "limits.rooms-per-user": 20, "text-type": "any" };
 
 function refused(answer, code, retry = false) {
   assert.equal(answer?.ok, false, JSON.stringify(answer));
@@ -438,7 +438,7 @@ test("chat", withCluster({ settings: SETTINGS, trace: true }, async ({ cluster, 
   });
 }));
 
-test("history says when something is missing from it", withCluster({ nodes: 1, settings: { "history.size": 3 } }, async ({ cluster }) => {
+test("history says when something is missing from it", withCluster({ nodes: 1, settings: { "history.size": 3, "text-type": "any" } }, async ({ cluster }) => {
   const room = unique("room");
   const client = await Client.ready(cluster.nodes[0].url, { user: unique("user") });
   await client.ok("join", room);

@@ -17,7 +17,7 @@ const skip = LIB ? false : "libfaketime is not installed (Debian: apt install fa
 
 for (const offset of ["+1h", "+1d", "-3m"]) {
   test(`a clock at ${offset}: no session ends, nobody loses a message, the node does not lead`, { skip },
-    withCluster({}, async ({ cluster }) => {
+    withCluster({ settings: { "text-type": "any" } }, async ({ cluster }) => {
       const [odd, other] = [await cluster.leader(), await cluster.follower()];
       const room = unique("room");
       const watcher = await Client.ready(other.url, { user: unique("watcher") });
@@ -48,7 +48,7 @@ for (const offset of ["+1h", "+1d", "-3m"]) {
 
 for (const jump of ["+1d", "-1h"]) {
   test(`the leader's clock jumps by ${jump} while it leads: it stops leading, and nothing is trimmed or said twice`, { skip },
-    withCluster({ start: false, settings: { "history.ttl": "10m" } }, async ({ cluster }) => {
+    withCluster({ start: false, settings: { "history.ttl": "10m", "text-type": "any" } }, async ({ cluster }) => {
       for (const node of cluster.nodes) {
         node.clock = join(cluster.folder, `${node.name}.clock`);
         writeFileSync(node.clock, "+0");
@@ -112,7 +112,7 @@ test("a node with a wrong clock leads when nobody else can, and stamps what is r
   }));
 
 test("all clocks were hours ahead at the start: when they are right, messages have the right time again, in order", { skip },
-  withCluster({ nodes: 1, start: false }, async ({ cluster }) => {
+  withCluster({ settings: { "text-type": "any" }, nodes: 1, start: false }, async ({ cluster }) => {
     const [node] = cluster.nodes;
     const room = unique("room");
     const user = unique("user");

@@ -21,7 +21,7 @@ const skip = CHROMIUM ? false : "needs chromium";
 const CLIENTS = 24;
 const OLD_RELEASE = "a7cd9a8";
 
-test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async ({ cluster, step, cleanup }) => {
+test("the dashboard", { skip }, withCluster({ settings: { can: "all", "text-type": "any" } }, async ({ cluster, step, cleanup }) => {
   const browser = await startBrowser();
   cleanup(() => browser.close());
   let load;
@@ -143,7 +143,7 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
   });
 }));
 
-test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async ({ cluster, cluster: { nodes: [node] }, backend, step, cleanup }) => {
+test("the dashboard shows the chat", { skip }, withBackend({ settings: { "text-type": "any" }, nodes: 1 }, async ({ cluster, cluster: { nodes: [node] }, backend, step, cleanup }) => {
   const browser = await startBrowser();
   cleanup(() => browser.close());
   const [room, markup] = ["..", `<img src=x onerror="throw 1">${"w".repeat(300)}`];

@@ -4,7 +4,7 @@ import test from "node:test";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { Client } from "./harness/client.mjs";
-import { Ledger } from "./harness/ledger.mjs";
+import { Ledger, numbered } from "./harness/ledger.mjs";
 import { Load, publish } from "./harness/load.mjs";
 import { during, restartEach, withProgram } from "./harness/program.mjs";
 import { eventually, sleep } from "./harness/wait.mjs";
@@ -53,7 +53,7 @@ example("rules", async ({ user, balancer, cleanup, ...given }) => {
   const refused = [
     [bob, { room: "news", text: "hello" }, "only editors write here"],
     [ada, { room: "news", text: "Oh HECK, it works." }, "say it in a friendly way"],
-    [ada, { room: "lobby", text: { body: ["darn"] } }, "say it in a friendly way"],
+    [ada, { room: "lobby", text: { body: ["darn"] } }, "a message has a room and a text"],
     [bob, { room: "news ", text: "hello" }, "only editors write here"],
     [bob, { to: "ada", text: "heck" }, "say it in a friendly way"],
     [bob, { room: ["news"], text: "hello" }, "a message has a room and a text"],
@@ -88,14 +88,14 @@ example("game", async ({ user, ...given }) => {
   const ledger = ledgerOf(players, () => ["quiz"]);
   const won = new Map(); // round -> who was told to have won it
   for (const { socket, user } of players) {
-    const answer = ({ text: { round, sum, winner } }) => {
+    const answer = ({ game: { round, sum, winner } }) => {
       if (winner) return;
       socket.emit("answer", { round, answer: user === "eve" ? 99 : sum[0] + sum[1] }, (_, yes) => yes && won.set(round, user));
     };
     socket.on("message", answer);
     socket.emit("history", { room: "quiz" }, (_, { messages }) => messages.slice(-1).forEach(answer));
   }
-  const rounds = () => players[0].messages("quiz").filter(({ text }) => text.winner);
+  const rounds = () => players[0].messages("quiz").filter(({ game }) => game.winner);
   await troubles(given);
   const before = rounds().length;
   await eventually("the game goes on", () => rounds().length > before + 3);
@@ -104,15 +104,15 @@ example("game", async ({ user, ...given }) => {
   await whole(ledger, { acked: 0, reconnects: 3 });
 
   const points = {};
-  for (const [i, { text }] of players[0].messages("quiz").entries()) {
-    const round = players[0].messages("quiz")[0].text.round + Math.floor(i / 2);
-    assert.equal(text.round, round, "each round begins once and ends once");
-    assert.equal(text.winner !== null, i % 2 === 1);
-    if (text.winner) points[text.winner] = (points[text.winner] ?? 0) + 1;
-    assert.deepEqual(text.points, points);
+  for (const [i, { game }] of players[0].messages("quiz").entries()) {
+    const round = players[0].messages("quiz")[0].game.round + Math.floor(i / 2);
+    assert.equal(game.round, round, "each round begins once and ends once");
+    assert.equal(game.winner !== null, i % 2 === 1);
+    if (game.winner) points[game.winner] = (points[game.winner] ?? 0) + 1;
+    assert.deepEqual(game.points, points);
   }
   assert.equal(points.eve, undefined, "wrong answers win nothing");
-  for (const { text } of rounds()) assert.equal(won.get(text.round) ?? text.winner, text.winner, "one winner a round");
+  for (const { game } of rounds()) assert.equal(won.get(game.round) ?? game.winner, game.winner, "one winner a round");
 });
 
 example("bot", async ({ user, ...given }) => {
@@ -153,8 +153,8 @@ example("private_messages", async ({ user, ...given }) => {
 
   const ledger = ledgerOf([ada, bob], ({ user }) => ["everybody", room("ada", "bob"), ...(user === "ada" ? [room("ada", "carol")] : [])]);
   await during(troubles(given), async (n) => {
-    const { mid, ack } = await write("bob", { n });
-    ledger.acknowledge("ada", mid, room("ada", "bob"), { n }, ack);
+    const { mid, ack } = await write("bob", numbered(n));
+    ledger.acknowledge("ada", mid, room("ada", "bob"), numbered(n), ack);
     await sleep(20);
   }, ENOUGH);
   await whole(ledger, { acked: ENOUGH, reconnects: 2 });

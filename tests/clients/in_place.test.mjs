@@ -17,7 +17,7 @@ const numbers = (client, room) => client.messages(room).map(({ text }) => text).
 const count = (length) => Array.from({ length }, (_, n) => n);
 
 test("a node that is alone is upgraded, and its clients notice nothing",
-  withCluster({ nodes: 1, start: false, settings: { namespaces: "/,/team/{name}" } }, async ({ cluster }) => {
+  withCluster({ nodes: 1, start: false, settings: { namespaces: "/,/team/{name}", "text-type": "any" } }, async ({ cluster }) => {
     const [node] = cluster.nodes;
     node.bin = join(cluster.folder, "moim");
     copyFileSync(BIN, node.bin);

@@ -14,7 +14,7 @@ import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { stayed, upgrade } from "./harness/in_place.mjs";
 import { skipWithout } from "./harness/installed.mjs";
-import { Ledger } from "./harness/ledger.mjs";
+import { Ledger, numbered } from "./harness/ledger.mjs";
 import { publish } from "./harness/load.mjs";
 import { freePort } from "./harness/ports.mjs";
 import { during } from "./harness/program.mjs";
@@ -112,7 +112,7 @@ test("a login service changes its keys under load, and is away", { skip },
       // Each of them comes back after the restart of its node, and again when its token has ended.
       const cameBack = () => [...ledger.receivers.values()].every(({ client }) => client.readies.length > 2);
       await during(Promise.all([deploy, eventually("all are back twice", cameBack)]), async (n) => {
-        for (const [user, { client }] of ledger.receivers) await publish(ledger, user, client, room, { n });
+        for (const [user, { client }] of ledger.receivers) await publish(ledger, user, client, room, numbered(n));
         await sleep(50);
       }, 10);
       await eventually("everything delivered", () => ledger.settled());

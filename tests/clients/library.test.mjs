@@ -125,7 +125,7 @@ test("a team's own handlers keep the promises of the chat", withProgram("library
     await sleep(20);
   }, VISITS);
   await counted(given, players[0], PLAYERS);
-  const left = () => new Map(players[0].messages("door").map(({ mid, text }) => [mid, text.why]));
+  const left = () => new Map(players[0].messages("door").map(({ mid, why }) => [mid, why]));
   const heard = (ids) => eventually("the table hears of each end", () => ids.every((id) => left().has(id)));
   await heard([first.id, ...visits]);
 

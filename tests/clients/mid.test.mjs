@@ -32,7 +32,7 @@ const handOver = async (cluster) => {
 };
 
 test("the stock client's retries, through every change of nodes: one ack, one message, in order", { timeout: 300_000 },
-  withCluster({}, async ({ cluster, cleanup }) => {
+  withCluster({ settings: { "text-type": "any" } }, async ({ cluster, cleanup }) => {
     const haproxy = await Haproxy.start(cluster);
     cleanup(() => haproxy.close());
     const room = unique("room");
@@ -184,7 +184,7 @@ test("an ack that is lost comes again, the same: on each node in turn", { timeou
   }));
 
 test("four times the same, across kill -9, a hand-over and a drain: one message and one ack", { timeout: 300_000 },
-  withCluster({}, async ({ cluster, cleanup }) => {
+  withCluster({ settings: { "text-type": "any" } }, async ({ cluster, cleanup }) => {
     const haproxy = await Haproxy.start(cluster);
     cleanup(() => haproxy.close());
     const room = unique("room");
@@ -222,7 +222,7 @@ test("four times the same, across kill -9, a hand-over and a drain: one message 
 const WINDOW = 4000;
 
 test("mids of many tabs", { timeout: 300_000 },
-  withCluster({ settings: { "mid.window": `${WINDOW}ms` } }, async ({ cluster, step }) => {
+  withCluster({ settings: { "mid.window": `${WINDOW}ms`, "text-type": "any" } }, async ({ cluster, step }) => {
     const room = unique("room");
     const user = unique("user");
     const tabs = [];

@@ -20,7 +20,7 @@ async function scene(cluster, at = (node) => node.url) {
   return { room, sender, near, far };
 }
 
-test("order", withCluster({}, async ({ cluster, step, cleanup }) => {
+test("order", withCluster({ settings: { "text-type": "any" } }, async ({ cluster, step, cleanup }) => {
   await step("a burst of 100 reaches everybody in order, and so do its acks", async () => {
     const { room, sender, near, far } = await scene(cluster);
     for (let round = 0; round < 5; round++) {

@@ -16,7 +16,7 @@ import { eventually } from "./harness/wait.mjs";
 const skip = CHROMIUM ? false : "needs chromium";
 // A client that misses more than 100 entries gets a new session, as after a long time away.
 // A node without a quorum keeps its clients for longer than usual, because tabs on a busy machine may take some seconds to write.
-const settings = { "history.size": 700, "replay.limit": 100, "node.isolation": "40s" };
+const settings = { "history.size": 700, "replay.limit": 100, "node.isolation": "40s", "text-type": "any" };
 const numbers = (from, to) => Array.from({ length: to - from }, (_, i) => String(from + i));
 
 test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step: any, cleanup }) => {

@@ -6,7 +6,7 @@ import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
-import { Ledger } from "./harness/ledger.mjs";
+import { Ledger, numbered } from "./harness/ledger.mjs";
 import { Load, publish } from "./harness/load.mjs";
 import { Proxy } from "./harness/proxy.mjs";
 import { PATIENCE, eventually, within } from "./harness/wait.mjs";
@@ -28,7 +28,7 @@ async function member(ledger, url, room, options) {
 }
 
 async function say(ledger, client, room, from, to) {
-  for (let n = from; n < to; n++) await publish(ledger, client.user, client, room, { n });
+  for (let n = from; n < to; n++) await publish(ledger, client.user, client, room, numbered(n));
 }
 
 /// Everything that was wrong for a client after `losses` of its transport.

@@ -65,7 +65,7 @@ for (const [name, transports] of [["websocket", ["websocket"]], ["polling", ["po
       await talker.ok("join", first);
       let talking = true;
       const talk = (async () => {
-        for (let n = 0; talking; n++) await Promise.all([publish(talker, first, n), sleep(20)]);
+        for (let n = 0; talking; n++) await Promise.all([publish(talker, first, `${n}`), sleep(20)]);
       })();
 
       for (const end of ["kill9", "term", "kill9"]) {

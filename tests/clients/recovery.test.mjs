@@ -4,7 +4,7 @@ import test from "node:test";
 import assert from "node:assert/strict";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
-import { Ledger } from "./harness/ledger.mjs";
+import { Ledger, numbered } from "./harness/ledger.mjs";
 import { publish } from "./harness/load.mjs";
 import { Proxy } from "./harness/proxy.mjs";
 import { eventually } from "./harness/wait.mjs";
@@ -49,7 +49,7 @@ async function connected(node, cleanup, options) {
 }
 
 async function say(ledger, client, room, from, to) {
-  for (let n = from; n < to; n++) await publish(ledger, client.user, client, room, { n });
+  for (let n = from; n < to; n++) await publish(ledger, client.user, client, room, numbered(n));
 }
 
 /// Waits until everybody has received everything, and checks the ledger.
@@ -124,7 +124,7 @@ test("a client recovers on each other node, however it lost the one before", { t
         away.door.target = NOWHERE;
         lose(away);
         const body = "x".repeat(6000);
-        await Promise.all(numbers(300).map(() => publish(ledger, sender.user, sender, room, { body })));
+        await Promise.all(numbers(300).map(() => publish(ledger, sender.user, sender, room, body)));
         const link = away.door.link();
         for (const [i, node] of [two, three, one].entries()) {
           const before = away.messagesAll().length;

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
-import { Ledger } from "./harness/ledger.mjs";
+import { Ledger, numbered, numberOf } from "./harness/ledger.mjs";
 import { publish } from "./harness/load.mjs";
 import { Proxy } from "./harness/proxy.mjs";
 import { eventually } from "./harness/wait.mjs";
@@ -155,8 +155,8 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
     const { room, own, talkers, door } = await everywhere();
     await goAway({ door, outages: own[0].outages });
     // These are more messages than the history keeps.
-    for (const n of numbers(80)) await talkers[1].ok("message", { room, text: n });
-    for (const i of [0, 2]) for (const n of numbers(5)) await talkers[i].ok("message", { room, text: n });
+    for (const n of numbers(80)) await talkers[1].ok("message", { room, text: numbered(n) });
+    for (const i of [0, 2]) for (const n of numbers(5)) await talkers[i].ok("message", { room, text: numbered(n) });
     door.target = two.client;
     door.link().heal();
     for (const [i, client] of own.entries()) {
@@ -164,7 +164,7 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
       await talkers[i].ok("message", { room, text: "live" });
       await client.next("message", ({ text }) => text === "live");
       const texts = client.messages(room).map(({ text }) => text);
-      assert.deepEqual(texts, i === 1 ? ["live"] : [...numbers(5), "live"]);
+      assert.deepEqual(texts, i === 1 ? ["live"] : [...numbers(5).map((n) => numbered(n)), "live"]);
       assert.deepEqual([client.outages.length, client.readies.length], [1, 2], "one loss, for all of them");
       assert.deepEqual(client.finals, []);
     }
@@ -175,14 +175,14 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
     for (const n of numbers(10)) {
       const { sid } = other.last;
       // Requests that were sent before are carried out. Events that arrive at that moment do no harm.
-      other.socket.emit("message", { room, text: { n, user: other.user } });
+      other.socket.emit("message", { room, text: numbered(n, other.user) });
       const said = numbers(10).map(() => talker.ok("message", { room, text: "on and on" }));
       other.socket.disconnect().connect();
       const ready = await other.waitReady(n + 2);
       assert.equal(ready.recovered, false);
       assert.notEqual(ready.sid, sid);
       await eventually("the one before is gone", async () => (await http(two.admin, `/v1/sids/${sid}`)).status === 404);
-      await talker.next("message", ({ text }) => text.n === n);
+      await talker.next("message", ({ text }) => numberOf(text) === n);
       await Promise.all(said);
     }
     const { id } = await talker.ok("message", { room, text: "the last" });
@@ -204,9 +204,9 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
     const said = [];
     for (const [round, node] of [two, three, one].entries()) {
       await goAway(away);
-      const speak = (n) => said.push(publish(ledger, away.user, away, room, { n: round * 100 + n }, { mid: `${away.user}-${round}-${n}`, timeout: 60_000 }));
+      const speak = (n) => said.push(publish(ledger, away.user, away, room, numbered(round * 100 + n), { mid: `${away.user}-${round}-${n}`, timeout: 60_000 }));
       numbers(30).forEach(speak);
-      await publish(ledger, listener.user, listener, room, { n: round });
+      await publish(ledger, listener.user, listener, room, numbered(round));
       const ready = await comeBack(away, node);
       assert.deepEqual([ready.node, ready.recovered], [node.name, true]);
       await Promise.all(said);
@@ -214,7 +214,7 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
     await eventually("everything delivered", () => ledger.settled());
     assert.deepEqual(ledger.check(), []);
     const [heard] = [listener.messages(room).filter(({ user }) => user === away.user)];
-    assert.deepEqual(heard.map(({ text }) => text.n), [0, 1, 2].flatMap((round) => numbers(30).map((n) => round * 100 + n)));
+    assert.deepEqual(heard.map(({ text }) => numberOf(text)), [0, 1, 2].flatMap((round) => numbers(30).map((n) => round * 100 + n)));
   });
 
   await step("the stock client's retries, with a mid, through losses while they are answered: each once, in order", async () => {
@@ -230,9 +230,9 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
     // The listener gets a message while its ack is still under way. Then its link ends.
     away.door.link().delay(20);
     const acks = numbers(45).map((n) => new Promise((resolve, reject) =>
-      away.socket.emit("message", { room, text: { n }, mid: `${away.user}-${n}` }, (error, ack) => (error ? reject(error) : resolve(ack)))));
+      away.socket.emit("message", { room, text: numbered(n), mid: `${away.user}-${n}` }, (error, ack) => (error ? reject(error) : resolve(ack)))));
     for (const [i, node] of [two, three, one].entries()) {
-      await listener.next("message", ({ text }) => text.n === i * 15 + 10);
+      await listener.next("message", ({ text }) => numberOf(text) === i * 15 + 10);
       away.door.moveTo(node.client);
       await away.waitReady(i + 2);
     }
@@ -240,7 +240,7 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
     await eventually("everything delivered", () => listener.messages(room).length === 45);
     assert.deepEqual(ledger.check({ demand: { acked: 0 } }), []);
     for (const client of [away, listener]) {
-      assert.deepEqual(client.messages(room).map(({ text, id }) => [text.n, id]), ids.map((id, n) => [n, id]));
+      assert.deepEqual(client.messages(room).map(({ text, id }) => [numberOf(text), id]), ids.map((id, n) => [n, id]));
     }
   });
 }));

@@ -75,8 +75,8 @@ test("what cannot be recovered", { timeout: 300_000 }, withCluster({ settings: S
   }
 
   for (const [name, cause, say] of [
-    ["history of a room that was trimmed", "trimmed", numbers(250)],
-    ["more entries than a replay may have", "too_long", numbers(101)],
+    ["history of a room that was trimmed", "trimmed", numbers(250).map(String)],
+    ["more entries than a replay may have", "too_long", numbers(101).map(String)],
     ["more bytes than a replay may have", "too_long", numbers(40).map((n) => `${n}${"x".repeat(4000)}`)],
   ]) {
     await step(`${name}: a fresh session, nothing partial, and history works`, async () => {
@@ -92,7 +92,7 @@ test("what cannot be recovered", { timeout: 300_000 }, withCluster({ settings: S
   }
 
   await step("just as much as a replay may have is replayed", async () => {
-    const { room, away, missed, ...rest } = await scene(numbers(100));
+    const { room, away, missed, ...rest } = await scene(numbers(100).map(String));
     comesBack({ away, ...rest });
     const ready = await away.waitReady(2);
     assert.equal(ready.recovered, true);
@@ -154,7 +154,7 @@ test("what cannot be recovered", { timeout: 300_000 }, withCluster({ settings: S
       born.destroy();
       first.socket.disconnect();
       const ids = [];
-      for (const n of numbers(5)) ids.push((await sender.ok("message", { room, text: n })).id);
+      for (const n of numbers(5)) ids.push((await sender.ok("message", { room, text: `${n}` })).id);
       const back = await Raw.open(two.client);
       cleanup(() => back.destroy());
       assert.deepEqual(await back.connect({ user, pid, offset }), { sid, pid });

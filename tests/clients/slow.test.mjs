@@ -8,7 +8,7 @@ import { Raw } from "./harness/raw.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 /// The queue has room for 17 of these bodies. If it had room for two, a busy machine would also cut off clients that do read.
-const SETTINGS = { namespaces: "/,/group-chat", "limits.queue-bytes": "1MiB", "history.bytes": "64MiB", "replay.bytes": "64MiB" };
+const SETTINGS = { namespaces: "/,/group-chat", "limits.queue-bytes": "1MiB", "history.bytes": "64MiB", "replay.bytes": "64MiB", "text-type": "any" };
 const BODY = "x".repeat(60_000);
 const metric = async (node, name) => Number((await http(node.admin, "/metrics")).text.match(new RegExp(`^${name} (\\d+)$`, "m"))[1]);
 const slowOn = (node) => metric(node, "moim_slow_consumers_disconnected_total");

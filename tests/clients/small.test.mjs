@@ -5,7 +5,7 @@ import { randomUUID } from "node:crypto";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
-import { Ledger } from "./harness/ledger.mjs";
+import { Ledger, numbered } from "./harness/ledger.mjs";
 import { publish } from "./harness/load.mjs";
 import { Proxy } from "./harness/proxy.mjs";
 import { Raw } from "./harness/raw.mjs";
@@ -49,7 +49,7 @@ test("a cluster from its first start to its stop", { timeout: 180_000 }, withClu
     await early.waitReady();
     assert.deepEqual(early.finals, []);
     await early.ok("join", unique("room"));
-    assert.equal((await early.request("message", { room: "elsewhere", text: 1, mid: randomUUID() })).error.code, "not_member");
+    assert.equal((await early.request("message", { room: "elsewhere", text: "1", mid: randomUUID() })).error.code, "not_member");
     early.close();
     await cluster.allReady();
   });
@@ -103,7 +103,7 @@ test("a cluster from its first start to its stop", { timeout: 180_000 }, withClu
         // The client also sends an offset. One that B has not applied yet must not be taken for an impossible one.
         const name = unique("room");
         for (const each of [client, sender]) await each.ok("join", name);
-        const { id } = await sender.ok("message", { room: name, text: 1 });
+        const { id } = await sender.ok("message", { room: name, text: "1" });
         await client.next("message", (message) => message.id === id);
       }
       door.moveTo(b.client);
@@ -125,7 +125,7 @@ test("a cluster from its first start to its stop", { timeout: 180_000 }, withClu
     const [away, sender] = clients;
     door.link().cut();
     // More packets than any queue between the player and a socket can hold.
-    await Promise.all(Array.from({ length: 600 }, (_, n) => publish(ledger, sender.user, sender, name, { word: n }, { timeout: 60_000 })));
+    await Promise.all(Array.from({ length: 600 }, (_, n) => publish(ledger, sender.user, sender, name, `word ${n}`, { timeout: 60_000 })));
     door.moveTo(three.client);
     door.link().heal();
     await away.waitReady(2);
@@ -176,7 +176,7 @@ test("a volatile event on a busy socket does not change the client's offset", { 
     const [receiver, sender, typist] = clients;
     const typed = () => receiver.events("typing").length;
     const BODY = "x".repeat(50_000);
-    const say = (count, body) => Promise.all(Array.from({ length: count }, () => publish(ledger, sender.user, sender, name, { body })));
+    const say = (count, body = "short") => Promise.all(Array.from({ length: count }, () => publish(ledger, sender.user, sender, name, body)));
     const type = () => typist.socket.emit("typing", { room: name });
     for (const [round, isHeld] of [false, true, false].entries()) {
       const before = typed();
@@ -236,7 +236,7 @@ test("a node that the others do not hear", { timeout: 180_000 },
         // Bytes are held and not lost. Everything that the node sends while it is cut off reaches the others later.
         for (const link of cluster.linksOf(node)) link.hold();
         const said = clients.slice(0, 5).flatMap((client) =>
-          Array.from({ length: 20 }, (_, n) => publish(ledger, client.user, client, name, { word: n }, { timeout: 60_000 })));
+          Array.from({ length: 20 }, (_, n) => publish(ledger, client.user, client, name, `word ${n}`, { timeout: 60_000 })));
         await eventually("it knows that it is cut off", async () => (await http(node.client, "/readyz")).status === 503);
         assert.equal(ledger.acked.size, 0, "a node that is cut off acknowledges nothing");
         for (const door of doors) door.moveTo(elsewhere.client);
@@ -278,14 +278,14 @@ test("a node that the others do not hear", { timeout: 180_000 },
         const leader = await cluster.leaderNow(elsewhere);
         return leader && leader !== node;
       });
-      const tries = publish(ledger, clients[0].user, clients[0], name, { n: 1 }, { timeout: 30_000 });
+      const tries = publish(ledger, clients[0].user, clients[0], name, numbered(1), { timeout: 30_000 });
       await eventually("it is on its way", () => clients[0].rawSent.at(-1).includes('"message"'));
       door.moveTo(elsewhere.client);
       assert.equal((await clients[0].waitReady(2)).recovered, true);
       await tries;
       node.cont();
       await cluster.ready(node);
-      await publish(ledger, clients[1].user, clients[1], name, { n: 1 });
+      await publish(ledger, clients[1].user, clients[1], name, numbered(1));
       await eventually("everything delivered", () => ledger.settled());
       assert.deepEqual(ledger.check(), []);
       for (const { user } of clients) {

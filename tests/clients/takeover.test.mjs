@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
-import { Ledger } from "./harness/ledger.mjs";
+import { Ledger, numbered } from "./harness/ledger.mjs";
 import { publish } from "./harness/load.mjs";
 import { Proxy } from "./harness/proxy.mjs";
 import { Raw } from "./harness/raw.mjs";
@@ -38,7 +38,7 @@ test("one session, two connections", withCluster({}, async ({ cluster, step, cle
         ledger.joined(each.user, room);
       }
       const say = async (from, to) => {
-        for (let n = from; n < to; n++) await publish(ledger, sender.user, sender, room, { n });
+        for (let n = from; n < to; n++) await publish(ledger, sender.user, sender, room, numbered(n));
       };
       await say(0, 3);
       // The old link is held: no byte passes, and neither end notices.
@@ -95,7 +95,7 @@ test("one session, two connections", withCluster({}, async ({ cluster, step, cle
       for (const each of given(gone)) assert.equal(each.sid, sid, "and the other one was not given another");
       seen[alive === rivals[0] ? "first" : "second"] += 1;
       if (!given(gone).length) seen.unanswered += 1;
-      const { id } = await sender.ok("message", { room, text: i });
+      const { id } = await sender.ok("message", { room, text: `${i}` });
       await eventually("it hears", () => alive.events("message").some(([message]) => message.id === id));
       assert.deepEqual(alive.events("ready").map(([{ sid, recovered }]) => [sid, recovered]), [[sid, true]]);
       assert.ok(!gone.events("message").some(([message]) => message.id === id), "the other one does not");
@@ -129,7 +129,7 @@ test("one session, two connections", withCluster({}, async ({ cluster, step, cle
       const room = unique("room");
       const first = await Client.ready(nodes[0].url, { user: unique("user") });
       await first.ok("join", room);
-      await first.ok("message", { room, text: 0 });
+      await first.ok("message", { room, text: "0" });
       // A page may keep the session's secret where the browser copies it when a tab is duplicated.
       const copied = place(first);
       let fresh = true;

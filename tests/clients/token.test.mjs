@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
-import { Ledger } from "./harness/ledger.mjs";
+import { Ledger, numbered, numberOf } from "./harness/ledger.mjs";
 import { publish } from "./harness/load.mjs";
 import { claimsOf, newSecret, pairs, token } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
@@ -152,7 +152,7 @@ test("a client with a valid token is let in, and nothing is lost when the token 
       let isOver = false;
       const talk = async () => {
         for (let n = 0; !isOver; n++) {
-          for (const [user, { client }] of ledger.receivers) await publish(ledger, user, client, room, { n });
+          for (const [user, { client }] of ledger.receivers) await publish(ledger, user, client, room, numbered(n));
         }
       };
       const restart = async () => {
@@ -188,15 +188,15 @@ test("a client with a valid token is let in, and nothing is lost when the token 
     });
 
     await step("a session gets those rooms of its user that its own token covers", async () => {
-      const [user, text] = [unique("user"), (n) => ({ n })];
+      const user = unique("user");
       const claims = { rooms: ["team-*"], read: ["news"] };
       const wide = await Client.ready(one.url, { auth: { token: chatToken(user) } });
       for (const room of ["team-1", "news", "secret"]) await wide.ok("join", room);
       const narrow = await Client.ready(two.url, { auth: { token: chatToken(user, claims) } });
       const say = async (n) => {
-        for (const room of ["secret", "news", "team-1"]) await wide.ok("message", { room, text: text(n) });
+        for (const room of ["secret", "news", "team-1"]) await wide.ok("message", { room, text: numbered(n) });
       };
-      const heard = () => narrow.messagesAll().map((message) => `${message.room} ${message.text.n}`);
+      const heard = () => narrow.messagesAll().map((message) => `${message.room} ${numberOf(message.text)}`);
       assert.deepEqual(narrow.last.rooms, ["news", "team-1"]);
       await say(1);
       narrow.dropTransport();
@@ -204,7 +204,7 @@ test("a client with a valid token is let in, and nothing is lost when the token 
       assert.equal((await narrow.waitReady(2)).recovered, true);
       assert.deepEqual(narrow.last.rooms, ["news", "team-1"]);
       await say(3);
-      await narrow.next("message", (message) => message.room === "team-1" && message.text.n === 3);
+      await narrow.next("message", (message) => message.room === "team-1" && numberOf(message.text) === 3);
       assert.deepEqual(heard(), [1, 2, 3].flatMap((n) => [`news ${n}`, `team-1 ${n}`]));
 
       assert.deepEqual((await narrow.ok("rooms")).rooms, ["news", "team-1"]);
@@ -215,11 +215,11 @@ test("a client with a valid token is let in, and nothing is lost when the token 
         assert.equal(await code(event, { room: "secret", text: "" }), "forbidden", event);
       }
       for (const event of ["message", "typing"]) assert.equal(await code(event, { room: "news", text: "" }), "forbidden", event);
-      await narrow.ok("message", { room: "team-1", text: text(4) });
+      await narrow.ok("message", { room: "team-1", text: numbered(4) });
 
       await narrow.ok("moim:token", { token: chatToken(user) });
       await say(5);
-      await narrow.next("message", (message) => message.room === "secret" && message.text.n === 5);
+      await narrow.next("message", (message) => message.room === "secret" && numberOf(message.text) === 5);
       await narrow.ok("moim:token", { token: chatToken(user, { rooms: [], read: ["news"] }) });
       assert.deepEqual((await narrow.ok("rooms")).rooms, ["news"]);
       assert.deepEqual(narrow.finals, []);

@@ -86,14 +86,16 @@ async fn validate_event(_: SocketRef, event: Event) -> Result<(), &'static str> 
     }
 }
 
-/// Replaces the message `/roll` with a number that differs each time the middleware runs.
+/// Replaces the message `/roll` with a number that differs each time the middleware runs, and `/number`
+/// with a text that is not a string.
 async fn roll_dice(_: SocketRef, event: Event) -> Result<Verdict, &'static str> {
     static ROLLS: AtomicUsize = AtomicUsize::new(1);
     let mut message: serde_json::Value = event.data().unwrap_or_default();
-    if message["text"] != "/roll" {
-        return Ok(Verdict::Allowed);
-    }
-    message["text"] = ROLLS.fetch_add(1, Relaxed).into();
+    message["text"] = match message["text"].as_str() {
+        Some("/roll") => ROLLS.fetch_add(1, Relaxed).to_string().into(),
+        Some("/number") => 4.into(),
+        _ => return Ok(Verdict::Allowed),
+    };
     Ok(Verdict::Changed(message))
 }
 
@@ -134,7 +136,7 @@ async fn announce_departure(cluster: Cluster, end: SessionEnd) {
     if end.user == "slow" {
         sleep(Duration::from_secs(2)).await;
     }
-    let message = json!({ "text": { "left": end.user, "why": format!("{:?}", end.reason) }, "mid": end.id });
+    let message = json!({ "text": end.user, "why": format!("{:?}", end.reason), "mid": end.id });
     while let Err(why) = cluster.namespace(&end.namespace).publish(DEPARTURES_ROOM, &message).await {
         if !why.retry {
             return eprintln!("cannot announce that {} has left: {why}", end.user);

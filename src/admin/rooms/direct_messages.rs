@@ -34,7 +34,7 @@ pub struct PostDirectRequest {
     between: Vec<UncheckedName>,
     /// The sender, who must be one of the two. If omitted, the message comes from the server.
     user: Option<UncheckedName>,
-    /// Any JSON, delivered unchanged.
+    /// A string, or any JSON with `text-type = "any"`.
     text: Box<RawValue>,
     /// Additional fields of the message, as an object.
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
@@ -81,7 +81,7 @@ pub async fn post_direct_message(
     let IncomingMessage { text, fields, .. } = checked_content(
         body.text.to_string(),
         body.fields.as_deref().map(RawValue::get),
-        node.chat.settings.text_bytes_max,
+        node.chat.settings.message_rules,
     )?;
     let name = Some(Conversation::random_name(random_bytes()));
     let message = Box::new(DirectMessage { to: to.clone(), name, text, fields, mid: checked_mid(body.mid)? });

@@ -174,7 +174,7 @@ fn import_id(message: &ImportMessage, fields: &str, explicit_ids: bool) -> Optio
 fn checked_message(node: &Node, ns: &Namespace, message: &ImportMessage) -> Result<ImportedMessage, AdminFailure> {
     let user = message.user.as_ref().map_or(Ok(User::SERVER), |name| parse_canonical_user_in(node, ns, name))?;
     let fields = message.fields.as_ref().map(|fields| fields.get());
-    let content = checked_content(minify_json(message.text.get()), fields, node.config.limits.text)?;
+    let content = checked_content(minify_json(message.text.get()), fields, node.chat.settings.message_rules)?;
     let digest = content_digest(&user, &content.text, message.repeat);
     Ok(ImportedMessage { at: message.at, digest, user, text: content.text, fields: content.fields })
 }

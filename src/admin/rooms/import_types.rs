@@ -22,7 +22,7 @@ pub const EXTENDED_JSON_SCALARS: [&str; 6] =
 pub struct ImportRequest {
     /// The rooms to import: at most 1000 messages and 1 MiB in total.
     pub rooms: Vec<ImportRoom>,
-    /// True to check only names and message sizes, without importing anything.
+    /// True to check only names and contents, without importing anything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// If true, a message without `id` gets no id. Otherwise its `original_id` or `_id` field is recorded as its id.
@@ -65,7 +65,7 @@ pub struct ImportMessage {
     pub id: Option<Box<RawValue>>,
     /// Author, who need not be a member; `null` for the server.
     pub user: Option<String>,
-    /// Any JSON.
+    /// A string, or any JSON with `text-type = "any"`.
     pub text: Box<RawValue>,
     /// Time in milliseconds since the Unix epoch.
     pub at: Stamp,

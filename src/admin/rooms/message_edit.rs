@@ -24,7 +24,7 @@ use crate::{
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Edit")]
 pub struct EditMessageRequest {
-    /// The complete new text: any JSON.
+    /// The complete new text: a string, or any JSON with `text-type = "any"`.
     text: Box<RawValue>,
     /// The message's additional fields, as an object. They replace all previous ones.
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
@@ -58,7 +58,7 @@ pub async fn edit_message(
     let room = parse_canonical_room(&node, &ns, &name)?;
     let fields = body.fields.as_deref().map(RawValue::get);
     let IncomingMessage { text, fields, .. } =
-        checked_content(body.text.to_string(), fields, node.chat.settings.text_bytes_max)?;
+        checked_content(body.text.to_string(), fields, node.chat.settings.message_rules)?;
     let edit = Box::new(MessageEdit { message, text, fields, revision: body.revision });
     match propose_and_await_play(&node, Command::PostEdit { ns, room, edit }).await.map(|applied| applied.reply) {
         Ok(Reply::Edited { at, .. }) => Ok(MutationResponse::new(EditMessageResponse { id, at })),

@@ -155,7 +155,7 @@ pub async fn get_message(
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Post")]
 pub struct PostMessageRequest {
-    /// Any JSON, delivered unchanged.
+    /// A string, or any JSON with `text-type = "any"`.
     text: Box<RawValue>,
     /// The sender, who need not be a member. If omitted, the message comes from the server and its `user` is `null`.
     user: Option<UncheckedName>,
@@ -192,7 +192,7 @@ pub async fn post_message(
     let detail = sender_detail(user.name());
     let fields = body.fields.as_deref().map(RawValue::get);
     let posted = ExternalMessage { ns, room, user, text: body.text.get(), fields, mid: body.mid };
-    let command = posted.into_command(node.chat.settings.text_bytes_max)?;
+    let command = posted.into_command(node.chat.settings.message_rules)?;
     let (position, at) = node.chat.post_message(command, "(admin port)").await?;
     Ok(MutationResponse::new(PostMessageResponse { id: position.to_string(), at }).with_audit_detail(detail))
 }

@@ -6,7 +6,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
-    command::{Command, ExportRecord, Limit, Limits, RecordImport, RecordRefusal, Reply, RoomItem, Stamp},
+    command::{
+        Command, ExportRecord, ExportedMessage, Limit, Limits, RecordImport, RecordRefusal, Reply, RoomItem, Stamp,
+    },
     internal,
     propose::TEXT_BYTES_MAX,
 };
@@ -27,6 +29,7 @@ use crate::{
         },
         export_format::{ExportCounts, ExportHeader, ExportLine, read_header, read_line},
     },
+    chat::wire::message_rules::MessageRules,
     config::cluster_limits::show_limit,
     node::Node,
 };
@@ -144,17 +147,33 @@ fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> 
     if let ExportRecord::Room { about, .. } = &mut record {
         about.digest = line.digest.ok_or_else(|| AdminFailure::bad_request("a \"room\" line needs a digest"))?;
     }
-    let bytes_max = node.config.limits.text;
-    match &record {
+    match &mut record {
         ExportRecord::Room { ns, .. } | ExportRecord::OfUser { ns, .. } => require_chat_namespace(node, ns)?,
-        ExportRecord::InRoom { item: RoomItem::Message(message), .. } if message.content().bytes() > bytes_max => {
-            return Err(too_large(format!(
-                "the message exceeds limits.text ({bytes_max} bytes); raise it on all nodes"
-            )));
+        ExportRecord::InRoom { item: RoomItem::Message(message), .. } => {
+            check_message(node.chat.settings.message_rules, header, message)?;
         }
         ExportRecord::InRoom { .. } | ExportRecord::Ban { .. } => {}
     }
     Ok(record)
+}
+
+/// A withheld text becomes empty where `null` is not allowed, because even a chat of strings exports such texts.
+fn check_message(
+    rules: MessageRules,
+    header: &ExportHeader,
+    message: &mut ExportedMessage,
+) -> Result<(), AdminFailure> {
+    if let Err(refusal) = rules.check_text_type(&message.text) {
+        if !header.withholds_text_of(message) {
+            return Err(refusal.into());
+        }
+        message.text = "\"\"".to_owned();
+    }
+    let bytes_max = rules.bytes_max;
+    if message.content().bytes() > bytes_max {
+        return Err(too_large(format!("the message exceeds limits.text ({bytes_max} bytes); raise it on all nodes")));
+    }
+    Ok(())
 }
 
 fn check_limits_fit(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {

@@ -4,6 +4,7 @@ use moim_raft::command::{Command, MID_CHARS_MAX, Namespace, Room, User};
 
 use crate::{
     chat::wire::{
+        message_rules::MessageRules,
         payload::{self, IncomingMessage, parse_custom_fields},
         refusal::ChatRefusal,
     },
@@ -15,7 +16,7 @@ pub struct ExternalMessage<'a> {
     pub room: Room,
     /// Sender: a user, or [`User::SERVER`].
     pub user: User,
-    /// Any JSON.
+    /// The text, as JSON.
     pub text: &'a str,
     /// The message's custom fields, as a JSON object.
     pub fields: Option<&'a str>,
@@ -25,11 +26,11 @@ pub struct ExternalMessage<'a> {
 
 impl ExternalMessage<'_> {
     /// Validates the message by the same rules as a client's, and builds the command that posts it.
-    pub fn into_command(self, bytes_max: usize) -> Result<Command, ChatRefusal> {
+    pub fn into_command(self, rules: MessageRules) -> Result<Command, ChatRefusal> {
         let Self { ns, room, user, text, fields, mid } = self;
         let mid = checked_mid(mid)?;
         let fields = fields.map_or(Ok(String::new()), parse_custom_fields)?;
-        checked_post_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
+        checked_post_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, rules)
     }
 }
 
@@ -40,12 +41,12 @@ pub fn post_command_from_json(
     room: Room,
     user: User,
     json: &str,
-    bytes_max: usize,
+    rules: MessageRules,
 ) -> Result<Command, ChatRefusal> {
     let Some(object) = RawJsonObject::read(json) else {
         let text = json.to_owned();
         let fields = String::new();
-        return checked_post_command(ns, room, user, IncomingMessage { text, fields, mid: None }, bytes_max);
+        return checked_post_command(ns, room, user, IncomingMessage { text, fields, mid: None }, rules);
     };
     let text = object.get("text").ok_or_else(|| {
         ChatRefusal::invalid_request(
@@ -54,7 +55,7 @@ pub fn post_command_from_json(
     })?;
     let mid = payload::parse_mid(&object).map_err(ChatRefusal::invalid_request)?;
     let fields = payload::custom_message_fields(object.members()).map_err(ChatRefusal::invalid_request)?;
-    checked_post_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
+    checked_post_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, rules)
 }
 
 fn checked_post_command(
@@ -62,9 +63,9 @@ fn checked_post_command(
     room: Room,
     user: User,
     message: IncomingMessage,
-    bytes_max: usize,
+    rules: MessageRules,
 ) -> Result<Command, ChatRefusal> {
-    let IncomingMessage { text, fields, mid } = message.check_size_and_depth(bytes_max)?;
+    let IncomingMessage { text, fields, mid } = rules.check(message)?;
     Ok(Command::Post { ns, room, user, text, fields, mid })
 }
 
@@ -80,21 +81,26 @@ pub(crate) fn checked_mid(mid: Option<String>) -> Result<Option<String>, ChatRef
 pub(crate) fn checked_content(
     text: String,
     fields: Option<&str>,
-    bytes_max: usize,
+    rules: MessageRules,
 ) -> Result<IncomingMessage, ChatRefusal> {
     let fields = fields.map_or(Ok(String::new()), parse_custom_fields)?;
-    IncomingMessage { text, fields, mid: None }.check_size_and_depth(bytes_max)
+    rules.check(IncomingMessage { text, fields, mid: None })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::TextType;
+
+    fn rules(bytes_max: usize) -> MessageRules {
+        MessageRules { bytes_max, text_type: TextType::Any }
+    }
 
     fn sample_post_command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, ChatRefusal> {
         let ns = Namespace::new("/").unwrap();
         let room = Room::new("r").unwrap();
         let mid = mid.map(str::to_owned);
-        ExternalMessage { ns, room, user: User::SERVER, text: "\"hello\"", fields, mid }.into_command(bytes_max)
+        ExternalMessage { ns, room, user: User::SERVER, text: "\"hello\"", fields, mid }.into_command(rules(bytes_max))
     }
 
     #[test]
@@ -118,7 +124,7 @@ mod tests {
         let parse = |json: &str| {
             let ns = Namespace::new("/").unwrap();
             let room = Room::new("r").unwrap();
-            match post_command_from_json(ns, room, User::SERVER, json, 100)? {
+            match post_command_from_json(ns, room, User::SERVER, json, rules(100))? {
                 Command::Post { text, fields, mid, .. } => Ok((text, fields, mid)),
                 other => panic!("{other:?}"),
             }

@@ -213,12 +213,12 @@ impl EventWorker {
         let body = self.read_state(|state| {
             HookRequest::new(self, state, name).map(|request| request.check_json(state, command))
         })?;
-        let text_bytes_max = chat.settings.text_bytes_max;
+        let rules = chat.settings.message_rules;
         let parse = |status, body: &[u8]| {
             let changes = HookError::flatten(response::parse_verdict(status, body))?;
-            apply_changes(command.clone(), changes, text_bytes_max).map_err(HookError::invalid_response)
+            apply_changes(command.clone(), changes, rules).map_err(HookError::invalid_response)
         };
-        let escaped_text_bytes_max = text_bytes_max * ESCAPED_CHAR_BYTES;
+        let escaped_text_bytes_max = rules.bytes_max * ESCAPED_CHAR_BYTES;
         let response_bytes_max = escaped_text_bytes_max + CHECK_RESPONSE_OVERHEAD_BYTES;
         let checked = self.call_backend(hooks, BackendRequestKind::Check, body, response_bytes_max, parse).await;
 

@@ -13,6 +13,7 @@ use super::EventWorker;
 use crate::{
     backend::response::Changes,
     chat::wire::{
+        message_rules::MessageRules,
         payload::{self, IncomingMessage},
         refusal::{ChatRefusal, SESSION_MOVED_REFUSAL},
         server_events::{custom_fields_json, to_raw_json},
@@ -112,7 +113,7 @@ fn member(name: &'static str, value: impl Serialize) -> Member {
 ///
 /// # Errors
 /// A description of what is wrong with the changes, for the operator.
-pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize) -> Result<Command, String> {
+pub(super) fn apply_changes(command: Command, changes: Changes, rules: MessageRules) -> Result<Command, String> {
     if changes == Changes::default() {
         return Ok(command);
     }
@@ -130,7 +131,7 @@ pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize
             fields: changes.fields.as_deref().map_or_else(|| Ok(fields.clone()), payload::parse_custom_fields)?,
             mid: None,
         };
-        let checked = changed.check_size_and_depth(bytes_max)?;
+        let checked = rules.check(changed)?;
         *text = checked.text;
         *fields = checked.fields;
         Ok(())

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{EventWorker, ack_body::AckEchoedFields, queries::QueryKind};
 use crate::{
     chat::wire::{
-        payload::{EventPayload, IncomingMessage, MessageRules},
+        payload::{EventPayload, IncomingMessage},
         refusal::{ChatRefusal, SESSION_ONLY_UNSUPPORTED},
         server_events,
     },
@@ -154,12 +154,8 @@ impl EventWorker {
         Ok(is_session_only)
     }
 
-    fn message_rules(&self) -> MessageRules {
-        MessageRules { bytes_max: self.chat.settings.text_bytes_max, text_type: self.chat.text_type }
-    }
-
     fn plan_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
-        let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.message_rules())?;
+        let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.chat.settings.message_rules)?;
         let by = self.seat.holder.clone();
         // Custom fields are dropped while the cluster has older nodes, which cannot store them.
         let command = if fields.is_empty() || !self.chat.store.cluster_supports(level::MESSAGE_FIELDS) {
@@ -172,7 +168,7 @@ impl EventWorker {
 
     fn plan_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let to = self.parse_other_user(payload, "to")?;
-        let IncomingMessage { text, fields, mid } = payload.direct_message(self.message_rules())?;
+        let IncomingMessage { text, fields, mid } = payload.direct_message(self.chat.settings.message_rules)?;
         // Names the room if the two users have none yet. `None` forbids the state machine to start a conversation.
         let name_if_new =
             self.rights.may_start_direct_chat(to.as_str()).then(|| Conversation::random_name(random_bytes()));
@@ -185,7 +181,7 @@ impl EventWorker {
 
     fn plan_edit(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
-        let IncomingMessage { text, fields, .. } = payload.edited_message(self.message_rules())?;
+        let IncomingMessage { text, fields, .. } = payload.edited_message(self.chat.settings.message_rules)?;
         Ok(AcceptedEventAction::Propose(
             Command::Edit { by: self.seat.holder.clone(), room, message, text, fields },
             AckEchoedFields::None,

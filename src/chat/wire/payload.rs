@@ -6,10 +6,9 @@ use moim_raft::command::{EMOJI_BYTES_MAX, MID_CHARS_MAX, Position, Room, User};
 
 use serde_json::value::RawValue;
 
-use super::refusal::ChatRefusal;
+use super::{message_rules::MessageRules, refusal::ChatRefusal};
 use crate::{
-    config::TextType,
-    json::{self, RawJsonObject, minify_json},
+    json::{self, RawJsonObject},
     protocol::EventKind,
 };
 
@@ -38,19 +37,12 @@ pub struct EventPayload<'a> {
 /// A message as its sender wrote it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct IncomingMessage {
-    /// Any JSON value.
+    /// The text, as JSON.
     pub text: String,
     /// The other members of the object, as JSON without its braces.
     pub fields: String,
     /// The sender's idempotency key.
     pub mid: Option<String>,
-}
-
-#[derive(Clone, Copy)]
-pub struct MessageRules {
-    /// See [`IncomingMessage::check_size`].
-    pub bytes_max: usize,
-    pub text_type: TextType,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -238,12 +230,7 @@ impl<'a> EventPayload<'a> {
         let is_recipient = |name: &str| kind == MessageKind::Direct && name == "to";
         let members = object.members().filter(|(name, _)| !is_recipient(name));
         let fields = custom_message_fields(members).map_err(|problem| self.bad_request(problem))?;
-        let message = IncomingMessage { text: text.to_owned(), fields, mid }.check_size(rules.bytes_max)?;
-        let is_text_a_string = text.starts_with('"');
-        if rules.text_type != TextType::Any && !is_text_a_string {
-            return Err(self.bad_request("text must be a string on this server (text-type)"));
-        }
-        Ok(message)
+        rules.check(IncomingMessage { text: text.to_owned(), fields, mid })
     }
 
     /// The members that a relayed event carries: all but `room` and `user`, as JSON without braces.
@@ -263,34 +250,6 @@ impl<'a> EventPayload<'a> {
 
     pub fn bad_request(&self, problem: impl Display) -> ChatRefusal {
         ChatRefusal::bad_payload(self.event, self.kind(), problem)
-    }
-}
-
-impl IncomingMessage {
-    /// Refuses a message whose text and custom fields together exceed `bytes_max` as minified JSON. The message is
-    /// minified only if it is too large as sent.
-    pub fn check_size(self, bytes_max: usize) -> Result<Self, ChatRefusal> {
-        if self.byte_len() <= bytes_max {
-            return Ok(self);
-        }
-        let message = Self { text: minify_json(&self.text), fields: minify_json(&self.fields), ..self };
-        match message.byte_len() {
-            bytes if bytes > bytes_max => Err(ChatRefusal::too_large(bytes, bytes_max)),
-            _ => Ok(message),
-        }
-    }
-
-    /// For messages from the application. For clients, [`EventPayload::is_too_deep`] checks the depth earlier.
-    pub fn check_size_and_depth(self, bytes_max: usize) -> Result<Self, ChatRefusal> {
-        let message = self.check_size(bytes_max)?;
-        if [&message.text, &message.fields].into_iter().any(|json| json::is_nested_too_deep(json)) {
-            return Err(ChatRefusal::invalid_request(json::JSON_TOO_DEEP_MESSAGE));
-        }
-        Ok(message)
-    }
-
-    fn byte_len(&self) -> usize {
-        self.text.len() + self.fields.len()
     }
 }
 

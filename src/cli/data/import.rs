@@ -33,6 +33,7 @@ mod record_parser;
 mod room_totals;
 mod sender;
 mod shared_ids;
+mod text_type_check;
 mod time;
 mod time_zone;
 mod warnings;
@@ -52,6 +53,7 @@ use self::{
     room_totals::{RoomCounter, RoomTotals},
     sender::BatchSender,
     shared_ids::RecordSort,
+    text_type_check::TextTypeCheck,
 };
 use super::file_argument::{input_name, open_input};
 use crate::{
@@ -125,7 +127,8 @@ impl ImportCommand {
             let why = "--allow-expired, --skip-existing and --replace apply only to files written by \"moim export\"";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let (records, file_order, totals) = self.source.read(objects)?;
+        let CheckedFile { records, file_order, totals, text_types } = self.source.read(objects)?;
+        text_types.run(&mut admin).await?;
         let (records, warning) = records.into_sorted().map_err(sort_error)?;
         if let Some(warning) = warning {
             print_error(&format!("warning: {warning}"));
@@ -165,14 +168,22 @@ impl ImportCommand {
     }
 }
 
+struct CheckedFile {
+    records: RecordSort,
+    /// Whether the file lists each room newest first, which decides the order of messages with equal times.
+    file_order: FileOrder,
+    totals: RoomTotals,
+    text_types: TextTypeCheck,
+}
+
 impl ImportSource {
-    /// Reads all messages, and prints each bad line and warning. Also returns whether the file lists each room newest
-    /// first, which decides the order of messages with equal times.
-    fn read(&self, mut objects: Objects) -> Result<(RecordSort, FileOrder, RoomTotals), CliError> {
+    /// Reads all messages, and prints each bad line and warning.
+    fn read(&self, mut objects: Objects) -> Result<CheckedFile, CliError> {
         let mut records = RecordSort::new(SORT_BUFFER_BYTES);
         let mut counter = RoomCounter::new();
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut file_order = FileOrder::default();
+        let mut text_types = TextTypeCheck::default();
         let mut location = Location::default();
         let mut bad_lines = BadLines::default();
         let mut progress = Progress::delayed();
@@ -183,6 +194,7 @@ impl ImportSource {
             match json.and_then(|json| parser.parse(location, &json)) {
                 Ok(record) => {
                     file_order.add(&record);
+                    text_types.add(&record);
                     counter.add(&record.room).map_err(sort_error)?;
                     records.push(record.bytes(), record).map_err(sort_error)?;
                 }
@@ -205,7 +217,7 @@ impl ImportSource {
         if !has_no_objects {
             choices.check_complete()?;
         }
-        Ok((records, file_order, counter.finish().map_err(sort_error)?))
+        Ok(CheckedFile { records, file_order, totals: counter.finish().map_err(sort_error)?, text_types })
     }
 
     fn read_error(&self, error: io::Error) -> CliError {

@@ -22,7 +22,7 @@ const wordsOf = (output) =>
 test(
   "rooms and users, each with the narrowest role",
   withCluster(
-    { nodes: 1, settings: CAN_ALL, start: false },
+    { nodes: 1, settings: { ...CAN_ALL, "text-type": "any" }, start: false },
     async ({
       cluster,
       cluster: {

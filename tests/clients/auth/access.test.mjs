@@ -335,7 +335,7 @@ test(
 
     await step("a mark before the join leaves nothing unread", async () => {
       const [{ ada, room }, late] = [await pair(), await connect()];
-      const [{ id }] = [await ada.ok("message", { room, text: 1 }), await ada.ok("message", { room, text: 2 })];
+      const [{ id }] = [await ada.ok("message", { room, text: "1" }), await ada.ok("message", { room, text: "2" })];
       await Promise.all([late.ok("join", room), late.ok("read", { room, id })]);
       assert.equal((await detailsOf(late, room)).unread, 0);
     });

@@ -93,7 +93,7 @@ test(
 
     await step("presence, marks and deletions are events, and those of a conversation name its users", async () => {
       const [ada, bob] = [await Client.ready(node.url, { user: "ada" }), await Client.ready(node.url, { user: "bob" })];
-      const { room, id } = await ada.ok("message", { to: "bob", text: 1, moim: { direct: ["eve"] } });
+      const { room, id } = await ada.ok("message", { to: "bob", text: "1", moim: { direct: ["eve"] } });
       await bob.ok("react", { room, id, emoji: "👍" });
       await ada.ok("read", { room, id });
       await eventually("the first mark", () => backend.dataOf("read").length);

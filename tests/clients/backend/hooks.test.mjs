@@ -32,7 +32,7 @@ async function member(node, user, options) {
 
 test(
   "the backend allows, refuses, changes and handles events",
-  withBackend({ trace: true }, async ({ cluster, backend, step }) => {
+  withBackend({ settings: { "text-type": "any" }, trace: true }, async ({ cluster, backend, step }) => {
     const [first, second] = cluster.nodes;
     const [ada, bob] = [await member(first, "ada"), await member(second, "bob")];
     const checks = () => backend.requests.filter(({ type }) => type === "check");
@@ -205,7 +205,7 @@ test(
 test(
   "a silent backend fails a long queue after two timeouts",
   withBackend(
-    { nodes: 1, settings: { "hook.timeout": "1s", "backend.check": "message,react" } },
+    { nodes: 1, settings: { "hook.timeout": "1s", "backend.check": "message,react", "text-type": "any" } },
     async ({ cluster, backend }) => {
       const ada = await member(cluster.nodes[0], "ada");
       backend.check = never;
@@ -239,7 +239,7 @@ test(
             .then(() => sleep(ms))
             .then(() => ALLOW)
         );
-        const acks = Promise.all([clients[0].request("message", { room, text: 1 }), clients[1].request("search", 1)]);
+        const acks = Promise.all([clients[0].request("message", { room, text: "1" }), clients[1].request("search", 1)]);
         await eventually("both are at the backend", () => pending === 2);
         const [, results] = await Promise.all([act(), acks]);
         assert.deepEqual(
@@ -265,7 +265,7 @@ test(
 
 test(
   "a drain finishes the events of a client that has left, and refuses late ones of a busy client",
-  withBackend({ nodes: 1 }, async ({ cluster, backend }) => {
+  withBackend({ settings: { "text-type": "any" }, nodes: 1 }, async ({ cluster, backend }) => {
     const [[node], slow] = [cluster.nodes, gate()];
     const [ada, bob] = [
       await member(node, "ada", { transports: ["websocket"] }),
@@ -324,6 +324,7 @@ test(
     backend.check = ({ text }) => [200, { ok: true, text: `rolled ${text}` }];
     const roll = () => ada.ok("message", { room, text: "/roll", mid: "one" });
     assert.deepEqual(await roll(), await roll());
+    assert.equal(await refusalOf(ada, "message", { room, text: "/number" }), "bad_request", "it must stay a string");
     assert.deepEqual(
       (await stored(ada)).map(({ text }) => text),
       ["rolled 1"],
@@ -377,10 +378,7 @@ for (const [name, skip] of [["backend.mjs"], ["backend.py", missing()]]) {
         async () => (await http(port, "/", { method: "POST", body: { type: "events", events: [] } })).status === 401,
       );
       const bob = await member(node, "bob");
-      assert.deepEqual(
-        [await refusalOf(bob, "join", "staff"), await refusalOf(bob, "message", { room, text: ["darn"] })],
-        ["staff_only", "no_text"],
-      );
+      assert.equal(await refusalOf(bob, "join", "staff"), "staff_only");
       bob.socket.io.engine.write(`2["message",{"room":"lobby","text":"\\ud83d","n":${"9".repeat(5000)}}]`);
       const { id } = await bob.ok("message", { room, text: "darn 점심" });
       await bob.ok("react", { room, id, emoji: "👍" });

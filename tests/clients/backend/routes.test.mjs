@@ -10,7 +10,7 @@ import { http } from "../harness/http.mjs";
 
 test(
   "routes of a backend",
-  withCluster({ nodes: 1, settings: CAN_ALL }, async ({ cluster, step }) => {
+  withCluster({ nodes: 1, settings: { ...CAN_ALL, "text-type": "any" } }, async ({ cluster, step }) => {
     const [node] = cluster.nodes;
     const [post, get] = [
       (path, body) => http(node.admin, path, { method: "POST", body }),

@@ -27,11 +27,11 @@ test(
     for (const client of clients) await client.ok("join", room);
     const [acked, isForbidden] = [[], (n) => n % 5 === 4];
     const check = ({ text }) =>
-      isForbidden(text) ? refusal("no") : [200, { ok: true, fields: { attempt: backend.requests.length } }];
+      isForbidden(Number(text)) ? refusal("no") : [200, { ok: true, fields: { attempt: backend.requests.length } }];
     backend.check = check;
     async function write(client, n) {
       const ack = await eventually("a final ack", async () => {
-        const ack = await client.request("message", { room, text: n, mid: `${n}` });
+        const ack = await client.request("message", { room, text: `${n}`, mid: `${n}` });
         return !ack.error?.retry && ack;
       });
       assert.equal(ack.error?.code, isForbidden(n) ? "no" : undefined);

@@ -111,6 +111,7 @@ test(
     writeFileSync(secretFile, newWebhookSecret());
     cluster.settings = {
       ...CAN_ALL,
+      "text-type": "any",
       "backend.secret-file": secretFile,
       "backend.url": url,
       "webhook.url": url,

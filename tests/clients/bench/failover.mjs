@@ -41,7 +41,7 @@ const talking = (async () => {
     const [{ node, room, socket }, sent] = [members[said % members.length], performance.now()];
     const counts = () => victim !== undefined && node !== victim;
     if (!socket.connected) continue;
-    socket.emit("message", { room, text: said }, ({ ok }) => {
+    socket.emit("message", { room, text: `${said}` }, ({ ok }) => {
       if (counts()) [longest, failed] = [Math.max(longest, performance.now() - sent), failed + Number(!ok)];
     });
   }

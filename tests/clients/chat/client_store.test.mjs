@@ -125,7 +125,7 @@ test(
 test(
   "the store on one node",
   withCluster(
-    { nodes: 1, settings: CAN_ALL },
+    { nodes: 1, settings: { ...CAN_ALL, "text-type": "any" } },
     async ({
       cluster: {
         nodes: [node],
@@ -378,7 +378,7 @@ test(
 test(
   "messages that expire in an idle room leave a store and a cache",
   withCluster(
-    { nodes: 1, settings: { "history.ttl": "3s" } },
+    { nodes: 1, settings: { "history.ttl": "3s", "text-type": "any" } },
     async ({
       cluster: {
         nodes: [node],
@@ -403,7 +403,7 @@ test(
 test(
   "after a restore, an open history and the manual's cache show what the server has, as far back as before",
   withCluster(
-    { nodes: 1, settings: CAN_ALL },
+    { nodes: 1, settings: { ...CAN_ALL, "text-type": "any" } },
     async ({
       cluster,
       cluster: {

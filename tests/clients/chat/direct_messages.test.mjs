@@ -85,8 +85,8 @@ test(
     await step("two users who write first at once get one room", async () => {
       const [ada, bob] = [await connect(["@*"]), await connect(["@*"])];
       const [first, second] = await Promise.all([
-        ada.ok("message", { to: bob.user, text: 1 }),
-        bob.ok("message", { to: ada.user, text: 2 }),
+        ada.ok("message", { to: bob.user, text: "1" }),
+        bob.ok("message", { to: ada.user, text: "2" }),
       ]);
       assert.equal(first.room, second.room);
     });

@@ -29,7 +29,7 @@ async function round(client, n, expected) {
   await insist(client, "delete", { room, id: gone.id });
   await insist(client, "read", { room, id });
   expected.messages.push({ id, text: `${client.user} ${n}`, reactions: { "👍": 1 } });
-  expected.direct.push((await say({ to: "reader" }, n)).id);
+  expected.direct.push((await say({ to: "reader" }, `${n}`)).id);
 }
 
 test(

@@ -21,7 +21,7 @@ test(
       );
       for (const client of [ada, bob]) await client.ok("join", room);
       const say = async (text, by = ada) => (await by.ok("message", { room, text })).id;
-      const sayMany = (count, by) => Promise.all(Array.from({ length: count }, (_, n) => say(n, by)));
+      const sayMany = (count, by) => Promise.all(Array.from({ length: count }, (_, n) => say(`${n}`, by)));
       return { room, ada, bob, say, sayMany };
     }
     /// Cuts a client off, does something, and lets the client return.
@@ -48,8 +48,8 @@ test(
       const [message] = await bob.next("message");
       assert.equal(message.moim, undefined);
       const { type, ...copy } = message;
-      const { at } = await ada.ok("edit", { ...copy, text: { rich: type } });
-      const expected = { ...copy, text: { rich: "note" }, moim: { edited: at } };
+      const { at } = await ada.ok("edit", { ...copy, text: `new ${type}` });
+      const expected = { ...copy, text: "new note", moim: { edited: at } };
       assert.deepEqual((await bob.next("moim:edited"))[0], expected);
       assert.deepEqual(await ada.ok("edit", expected), { ok: true, id: sent.id, at }, "the same edit again");
       assert.deepEqual((await ada.ok("history", { room })).messages, [expected]);

@@ -93,6 +93,7 @@ test(
     writeFileSync(secretFile, newWebhookSecret());
     cluster.settings = {
       ...settings,
+      "text-type": "any",
       "backend.url": backend.url,
       "backend.forward": "search",
       "backend.secret-file": secretFile,
@@ -136,7 +137,7 @@ for (const release of [LAST_WITHOUT_REPLACEMENTS, releases.at(-1)]) {
       const { ada, id } = await storeOddValues(node);
       for (const client of [earlier, ada]) client.close();
 
-      node.bin = BIN;
+      Object.assign(node, { bin: BIN, env: { MOIM_TEXT_TYPE: "any" } });
       await cluster.restart(node);
       await assertPagesAreReadable(node, await member(node, "bob"), id);
       await assertOriginalsAreFound(node, id);

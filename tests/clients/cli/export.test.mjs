@@ -165,7 +165,7 @@ test(
     });
 
     await step("a text that was edited to null does not count as withheld", async () => {
-      const target = await another();
+      const target = await another({ settings: { ...settings, "text-type": "any" } });
       await importInto(target, (await exported(source, "--user", "adé")).text);
       await change(target, `/v1/users/${encodeURIComponent("adé")}/join`, { room: "hr" });
       const { file, text } = await exported(target, "--user", "adé");
@@ -175,7 +175,7 @@ test(
 
     await step("an export is of one moment while people chat", async () => {
       let [sent, isDone] = [0, false];
-      const write = () => say(bob, ["hr", "lobby"][sent % 2], sent).then(() => sent++);
+      const write = () => say(bob, ["hr", "lobby"][sent % 2], `${sent}`).then(() => sent++);
       await write();
       const writing = (async () => {
         while (!isDone && sent < 5000) await write();
@@ -183,7 +183,7 @@ test(
       for (let round = 0; round < 3; round++) {
         const acked = sent;
         const numbers = (await exported(source)).lines
-          .map(({ text }) => text)
+          .map(({ text }) => parseInt(text))
           .filter(Number.isInteger)
           .sort((a, b) => a - b);
         assert.ok(numbers.length >= acked);

@@ -19,7 +19,17 @@ writeFileSync(keys, key);
 
 const SEEDS = process.env.MOIM_TEST_NIGHTLY ? 40 : 4;
 const STEPS = 500;
-const options = { auth: "jwt", settings: { ...CAN_ALL, namespaces: "/,/group-chat", "jwt.keys": keys, "user-info": "info", "history.size": 12 } };
+const options = {
+  auth: "jwt",
+  settings: {
+    ...CAN_ALL,
+    namespaces: "/,/group-chat",
+    "jwt.keys": keys,
+    "user-info": "info",
+    "history.size": 12,
+    "text-type": "any",
+  },
+};
 const [NAMESPACES, USERS, ROOMS] = [
   ["/", "/group-chat"],
   ["ada", "bob", "cy", "디", "erased"],

@@ -24,7 +24,7 @@ test(
       await leader.kill9();
       await eventually(
         "a write",
-        async () => (await client.request("message", { room, text: 1 }, { timeout: 1000 })).ok,
+        async () => (await client.request("message", { room, text: "1" }, { timeout: 1000 })).ok,
       );
       assert.equal(client.outages.length, 0, "the clients of the other nodes stay");
     });

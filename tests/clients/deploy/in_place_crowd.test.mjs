@@ -66,7 +66,7 @@ test(
 
     // Messages go on throughout the next upgrade, so that each batch has another seam.
     const ids = [];
-    const send = async () => ids.push((await writer.ok("message", { room: "all", text: ids.length })).id);
+    const send = async () => ids.push((await writer.ok("message", { room: "all", text: `${ids.length}` })).id);
     const sending = duringPause(async () => {}).then(async () => {
       await Promise.race(clients.map((client) => once(client.manager, "ping")));
       while (ids.length < 10) await send();

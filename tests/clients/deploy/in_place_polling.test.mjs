@@ -35,14 +35,14 @@ test(
       await pollUntil('"ready"');
       await post(`421["join","${room}"]`);
       await bob.next("joined", ({ user }) => user === "ada");
-      for (let n = 0; n < 20; n++) await bob.ok("message", { room, text: n });
+      for (let n = 0; n < 20; n++) await bob.ok("message", { room, text: `${n}` });
       assert.deepEqual(await upgrade(node), [2, 0]);
-      await bob.ok("message", { room, text: 20 });
-      await pollUntil('"text":20');
+      await bob.ok("message", { room, text: "20" });
+      await pollUntil('"text":"20"');
       const named = (start) => packets.filter((packet) => packet.startsWith(start));
       assert.deepEqual(
         named('42["message"').map((packet) => JSON.parse(packet.slice(2))[1].text),
-        Array.from({ length: 21 }, (_, n) => n),
+        Array.from({ length: 21 }, (_, n) => `${n}`),
       );
       assert.deepEqual(
         [named("40").length, named('42["ready"').length, named("431").length, packets.includes("")],

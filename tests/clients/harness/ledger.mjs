@@ -140,14 +140,20 @@ function checkReceiver(name, { client, since }) {
   return wrong;
 }
 
-/// Checks that messages of one sender came in order. Publishers number their texts `{ n }`.
+/// The text of a sender's nth message, by which the ledger checks their order.
+export const numbered = (n, body = "") => `#${n} ${body}`;
+/// The number in such a text, or NaN.
+export const numberOf = (text) => Number(/^#(\d+) /.exec(text)?.[1]);
+
+/// Checks that the numbered messages of one sender came in order.
 function senderOrder(name, client) {
   const last = new Map();
   for (const { user, room, text } of client.messagesAll()) {
-    if (typeof text?.n !== "number") continue;
+    const n = numberOf(text);
+    if (Number.isNaN(n)) continue;
     const key = `${user} ${room}`;
-    if (last.has(key) && text.n <= last.get(key)) return [`${name}: ${user}'s ${text.n} came after its ${last.get(key)} in ${room}`];
-    last.set(key, text.n);
+    if (last.has(key) && n <= last.get(key)) return [`${name}: ${user}'s ${n} came after its ${last.get(key)} in ${room}`];
+    last.set(key, n);
   }
   return [];
 }

@@ -1,7 +1,7 @@
 // Steady traffic: clients in overlapping rooms, publishing at a total rate at most, and retrying as the contract says.
 import { randomUUID } from "node:crypto";
 import { Client, unique } from "./client.mjs";
-import { Ledger } from "./ledger.mjs";
+import { Ledger, numbered } from "./ledger.mjs";
 import { PATIENCE, eventually, sleep, within } from "./wait.mjs";
 
 /// The optional lines that the README offers to clients for planned restarts.
@@ -79,7 +79,7 @@ export class Load {
       if (!member.sends && !this.paused) {
         member.sends = true;
         member.sentAt = performance.now();
-        const sent = publish(this.ledger, member.name, member.client, room, { n: ++member.n, body: this.body(member.n) });
+        const sent = publish(this.ledger, member.name, member.client, room, numbered(++member.n, this.body(member.n)));
         member.last = sent.catch((error) => this.ledger.wrong.push(error.message)).finally(() => {
           member.sends = false;
           member.longestWait = Math.max(member.longestWait, performance.now() - member.sentAt);

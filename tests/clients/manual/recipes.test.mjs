@@ -234,7 +234,7 @@ test(
 test(
   "a picture by its link, and a component in a private room",
   withCluster(
-    { nodes: 1, settings: { "rights.rooms": "lobby" } },
+    { nodes: 1, settings: { "rights.rooms": "lobby", "text-type": "any" } },
     async ({
       cluster: {
         nodes: [node],

@@ -50,7 +50,7 @@ test("the team chat example", { skip: !CHROMIUM && "needs chromium" }, async (t)
   const keys = join(folder, "jwt.secret");
   writeFileSync(keys, await moim(["token", "secret"]), { mode: 0o600 });
   const printed = Object.entries(commandOf(GUIDE, "dev").env).map(([name, value]) => [name, value.replaceAll("'", "")]);
-  const variables = { ...Object.fromEntries(printed), MOIM_JWT_KEYS: keys };
+  const variables = { ...Object.fromEntries(printed), MOIM_JWT_KEYS: keys, MOIM_TEXT_TYPE: "any" };
   const cluster = await startDevCluster(t, [BIN], { variables });
 
   const port = await freePort();
@@ -81,6 +81,12 @@ test("the team chat example", { skip: !CHROMIUM && "needs chromium" }, async (t)
     await ada.page.mouse.up();
     await ada.shows("Bob Kahn: yes", "li li");
     await bob.shows(question, ".pinned");
+  });
+
+  await t.test("a stored text that is not a string does not stop the page", async () => {
+    const body = { text: { toString: 1 } };
+    await http(cluster.adminPorts[0], "/v1/rooms/general/messages?ns=/t/acme", { method: "POST", body });
+    await bob.shows('Server: {"toString":1}');
   });
 
   await t.test("a private room hides what came before an invitation", async () => {

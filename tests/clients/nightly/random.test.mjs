@@ -27,6 +27,7 @@ const SETTINGS = {
   "ping.interval": "3s",
   "ping.timeout": "2s",
   "drain.deadline": "10s",
+  "text-type": "any",
   // Nothing is trimmed, because otherwise any new session could be explained by that.
   "history.size": 1_000_000,
   "history.bytes": "1GiB",

@@ -42,7 +42,7 @@ test(
     /// Each makes the recovery of a disconnected client fail.
     const CAUSES = {
       async "trimmed history"() {
-        for (let text = 0; text < 3 * HISTORY_SIZE; text++) await ada.ok("message", { room: "live", text });
+        for (let n = 0; n < 3 * HISTORY_SIZE; n++) await ada.ok("message", { room: "live", text: `${n}` });
       },
       "a foreign offset": (socket) => (socket._lastOffset = "of another cluster"),
       "an unknown session": (socket) => (socket._pid = "x".repeat(32)),

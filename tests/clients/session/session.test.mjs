@@ -13,6 +13,7 @@ const TRANSPORTS = ["websocket", "polling"];
 const REPLAY_LIMIT = 1000;
 const settings = {
   namespaces: "/chat",
+  "text-type": "any",
   "workers.namespaces": "/workers",
   "replay.limit": REPLAY_LIMIT,
   "history.size": 2 * REPLAY_LIMIT,

@@ -17,7 +17,7 @@ test(
     const status = () => moim(["status", ...adminOf(three)]);
     // Together they have more than the default of `history.bytes`.
     const line = (_, n) =>
-      JSON.stringify({ room: "lobby", user: "ada", text: n < 70 ? "x".repeat(62_000) : n, time: Date.now() });
+      JSON.stringify({ room: "lobby", user: "ada", text: n < 70 ? "x".repeat(62_000) : `${n}`, time: Date.now() });
     await moim(["import", ...adminOf(one)], { input: Array.from({ length: 1500 }, line).join("\n") });
 
     await step("a leader without the setting keeps the history, although all others ask for less", async () => {

@@ -92,7 +92,7 @@ test(
       await step("the list has the newest room first, and its count is the same in all tabs of a user", async () => {
         const phone = await Client.ready(node.url, { user: "ada" });
         await phone.ok("join", "news");
-        const ids = await Promise.all(Array.from({ length: 101 }, (_, n) => say("news", n)));
+        const ids = await Promise.all(Array.from({ length: 101 }, (_, n) => say("news", `${n}`)));
         await has(ada, "#rooms :is(bdi, .count, .last)", ["news", "99+", "cy: 100", "team", "", "cy: z"]);
         await phone.ok("read", { room: "news", id: ids[97] });
         await has(ada, "#rooms .count", ["3", ""]);

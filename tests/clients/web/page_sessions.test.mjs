@@ -175,7 +175,7 @@ test(
   "the chat page on one node",
   { skip },
   withCluster(
-    { nodes: 1, settings: CAN_ALL },
+    { nodes: 1, settings: { ...CAN_ALL, "text-type": "any" } },
     async ({
       cluster,
       cluster: {

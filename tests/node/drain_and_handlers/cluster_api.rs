@@ -241,6 +241,10 @@ async fn invalid_calls_fail_with_their_reason() {
     assert_eq!(code_of(game.join("", "lobby").await), "bad_request");
     assert_eq!(code_of(app.cluster(0).namespace("/gmae").join("ada", "lobby").await), "not_found");
     assert_eq!(code_of(game.publish("lobby", &json!({ "no": "text" })).await), "bad_request");
+    for not_a_string in [json!(7), json!(["a"]), json!({ "text": { "a": 1 } })] {
+        assert_eq!(code_of(game.publish("lobby", &not_a_string).await), "bad_request", "{not_a_string}");
+        assert_eq!(code_of(game.publish_as("bob", "lobby", &not_a_string).await), "bad_request", "{not_a_string}");
+    }
     assert_eq!(code_of(game.send_to_user("ada", "message", &1).await), "bad_request", "the chat reserves this name");
 
     game.join("bob", "lobby").await.expect("joined");

@@ -1,6 +1,7 @@
 //! Tests the parsing of event payloads, and the refusals of invalid ones.
 
 use super::*;
+use crate::config::TextType;
 
 fn parse_test_message(json: &str, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
     let rules = MessageRules { bytes_max, text_type: TextType::Any };

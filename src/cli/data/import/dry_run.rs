@@ -13,7 +13,7 @@ use moim_raft::{
     state::{FUTURE_LEEWAY_MS, HISTORY_ENTRY_OVERHEAD_BYTES, RoomName},
 };
 use serde::{Deserialize, de::IgnoredAny};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     bad_lines::BAD_LINES_MAX,
@@ -78,6 +78,19 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
     run.finish()
 }
 
+/// Asks a node whether it would import a message with this text.
+pub async fn check_text_on_node(
+    admin: &mut AdminClient,
+    (ns, room): &RoomName,
+    line: u64,
+    text: Value,
+) -> Result<(), CliError> {
+    let body = json!({ "dry_run": true, "rooms": [
+        { "ns": ns.as_str(), "room": room.as_str(), "messages": [{ "text": text, "at": 0, "line": line }] },
+    ] });
+    admin.send_idempotent::<IgnoredAny>(Method::POST, "/v1/import", body.to_string().into()).await.map(drop)
+}
+
 struct DryRun<'a> {
     admin: &'a mut AdminClient,
     chat: Chat,
@@ -90,7 +103,7 @@ struct DryRun<'a> {
 
 impl DryRun<'_> {
     async fn check_on_node(&mut self, record: &Record) -> Result<(), CliError> {
-        let Record { room: (ns, room), line, .. } = record;
+        let Record { room: (ns, _), line, .. } = record;
         let bytes = content_bytes(record);
         let is_known_to_fit = self
             .largest_accepted
@@ -101,11 +114,8 @@ impl DryRun<'_> {
         }
         // Only the size matters, so send filler. The size includes the two quotes of the JSON string.
         let text = "x".repeat((bytes as usize).saturating_sub(2));
-        let body = json!({ "dry_run": true, "rooms": [
-            { "ns": ns.as_str(), "room": room.as_str(), "messages": [{ "text": text, "at": 0, "line": line }] },
-        ] });
-        match self.admin.send_idempotent::<IgnoredAny>(Method::POST, "/v1/import", body.to_string().into()).await {
-            Ok(_) => self.largest_accepted = Some((ns.clone(), bytes)),
+        match check_text_on_node(self.admin, &record.room, *line, text.into()).await {
+            Ok(()) => self.largest_accepted = Some((ns.clone(), bytes)),
             // A refusal of the message names its line. Any other error means that the check itself failed.
             Err(refusal) if refusal.to_string().contains(&format!("line {line}: ")) => self.refusals.push(refusal),
             Err(error) => return Err(error),

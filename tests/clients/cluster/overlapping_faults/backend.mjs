@@ -1,9 +1,8 @@
 // The rules of the backend's check, its failures, and what only the webhook promises.
 import { ALLOW, refusal } from "../../harness/signed_backend.mjs";
 
-export const isRefused = (text) => typeof text === "string" && text.startsWith("refuse");
-export const checkedText = (text) =>
-  typeof text === "string" && text.startsWith("change") ? text.toUpperCase() : text;
+export const isRefused = (text) => text?.startsWith("refuse");
+export const checkedText = (text) => (text?.startsWith("change") ? text.toUpperCase() : text);
 
 export class Backend {
   /// The types of requests that fail now: "check" and "events".

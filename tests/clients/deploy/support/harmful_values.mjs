@@ -73,7 +73,10 @@ export const HARMFUL_VALUES = {
   relay: ONLY_OPTIONAL_FEATURES,
   can: ONLY_OPTIONAL_FEATURES,
   "user-info": ONLY_OPTIONAL_FEATURES,
-  "text-type": { fixture: { customize: (services) => (services.text = { body: "hello" }) }, value: "string" },
+  "text-type": {
+    fixture: { customize: (services) => (services.text = { body: "hello" }), settings: () => ({ "text-type": "any" }) },
+    value: "string",
+  },
   "tls.cert": { settings: clientCertificate },
   "tls.key": {
     settings: (given, node) => ({ ...clientCertificate(given, node), "tls.key": node.settings["peer-tls.key"] }),

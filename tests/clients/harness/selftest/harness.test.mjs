@@ -10,6 +10,7 @@ import { fileURLToPath } from "node:url";
 import { closeAll } from "../client.mjs";
 import { Haproxy } from "../haproxy.mjs";
 import { skipWithout } from "../installed.mjs";
+import { numberOf } from "../ledger.mjs";
 import { Load } from "../load.mjs";
 import { Proxy, firstBytes } from "../proxy.mjs";
 import { Raw } from "../raw.mjs";
@@ -43,12 +44,12 @@ test("a server that keeps its word passes, cuts included", async () => {
 });
 
 test("one lost message is seen", async () => {
-  const { wrong } = await run({ cuts: 0, fault: (m, s) => (m.text.n === 2 && s.sid === "sid3" ? 0 : 1) });
+  const { wrong } = await run({ cuts: 0, fault: (m, s) => (numberOf(m.text) === 2 && s.sid === "sid3" ? 0 : 1) });
   assert.match(wrong.join("\n"), /lost \d+ of/);
 });
 
 test("one doubled message is seen", async () => {
-  const { wrong } = await run({ cuts: 0, fault: (m, s) => (m.text.n === 2 && s.sid === "sid3" ? 2 : 1) });
+  const { wrong } = await run({ cuts: 0, fault: (m, s) => (numberOf(m.text) === 2 && s.sid === "sid3" ? 2 : 1) });
   assert.match(wrong.join("\n"), /doubled/);
 });
 

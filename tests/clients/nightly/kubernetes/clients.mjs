@@ -1,6 +1,7 @@
 // Stock clients with signed tokens.
 import assert from "node:assert/strict";
 import { Client, unique } from "../../harness/client.mjs";
+import { numberOf } from "../../harness/ledger.mjs";
 import { Load } from "../../harness/load.mjs";
 import { token } from "../../harness/tokens.mjs";
 import { eventually } from "../../harness/wait.mjs";
@@ -36,7 +37,7 @@ export async function everyoneIsServed({ members, ledger }) {
   await eventually(
     "every client is served",
     () => {
-      const acks = [...ledger.acked.values()].filter(({ name, text }) => text.n > earlier.get(name));
+      const acks = [...ledger.acked.values()].filter(({ name, text }) => numberOf(text) > earlier.get(name));
       assert.equal(new Set(acks.map(({ name }) => name)).size, members.length);
       return true;
     },

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use moim_raft::command::ExportRecord;
+use moim_raft::command::{ExportRecord, RoomItem};
 use serde_json::value::RawValue;
 
 use super::{
@@ -31,7 +31,8 @@ pub struct CheckedExport {
     pub survey: Survey,
     pub rooms: RoomIndex,
     pub lines: Spool,
-    /// What the cluster checks in advance: each room's first line, and each namespace's first per-user record.
+    /// What the cluster checks in advance: each room's first line, each namespace's first per-user record, and the
+    /// first message that needs `text-type = "any"`.
     pub outline: Spool,
 }
 
@@ -50,6 +51,7 @@ impl CheckedExport {
         let mut survey = Survey::default();
         let mut rooms = RoomIndexer::new();
         let mut last_user_record_ns = None;
+        let mut needs_any_text = false;
         let mut lines = Spool::new().map_err(CliError::failed)?;
         let mut outline = Spool::new().map_err(CliError::failed)?;
         let mut restrictions = RestrictionFilter::new(&header, is_earlier_state);
@@ -64,6 +66,10 @@ impl CheckedExport {
                     previous_ns.as_ref() != Some(ns)
                 }
                 ExportRecord::Room { .. } => true,
+                ExportRecord::InRoom { item: RoomItem::Message(message), .. } if !needs_any_text => {
+                    needs_any_text = !message.text.starts_with('"') && !header.withholds_text_of(message);
+                    needs_any_text
+                }
                 ExportRecord::InRoom { .. } | ExportRecord::Ban { .. } => false,
             };
             if is_in_outline {
