@@ -5,8 +5,9 @@
 //! Clients that are not browsers send no `Origin`, or one of the server itself, and are allowed.
 //!
 //! In the `origins` setting, `*` allows every page, and a list allows its entries plus the server's own origin. The
-//! entry `loopback` stands for every page that comes from its visitor's own machine. An
-//! allowed page may send credentials (`withCredentials`). For the chat this is safe even with `*`, because a WebSocket
+//! entry `loopback` stands for every page that comes from its visitor's own machine.
+//!
+//! An allowed page may send credentials (`withCredentials`). For the chat this is safe even with `*`, because a WebSocket
 //! carries cookies anyway, and the settings reject `*` if cookies identify clients. A worker application may rely on
 //! CORS, so its `cors` option decides unless `origins` is set.
 
@@ -45,8 +46,8 @@ pub enum AllowedOrigins {
     Any,
     /// Allowed origins as browsers send them, such as `https://chat.example`.
     Listed(Vec<String>),
-    /// Only `loopback`, for a server that other machines cannot reach. A page with another name is never its own, even
-    /// if `Host` agrees: any website can point its name at 127.0.0.1 (DNS rebinding).
+    /// Only `loopback`, for a server that other machines cannot reach. Any website can point its name at 127.0.0.1 (DNS
+    /// rebinding), so a page with another name is its own only if it came through a proxy, on HTTPS or on port 80.
     Loopback,
 }
 
@@ -96,7 +97,11 @@ impl AllowedOrigins {
         let is_loopback = |text: &str| text.split_once("://").is_some_and(|(_, authority)| is_loopback_host(authority));
         match self {
             Self::Any => true,
-            Self::Loopback => is_loopback(&text()),
+            Self::Loopback => {
+                let text = text();
+                let may_be_direct = text.strip_prefix("http://").is_some_and(|authority| authority.contains(':'));
+                is_loopback(&text) || (!may_be_direct && is_same_origin(&text, headers, context))
+            }
             Self::Listed(listed) => {
                 let text = text();
                 let matches =

@@ -8,14 +8,15 @@ const PAGES = {
   own: (node) => ({ origin: node.url }),
   loopback: () => ({ origin: "http://localhost:5173" }),
   foreign: () => ({ origin: "https://elsewhere.example" }),
+  proxied: () => ({ origin: "https://chat.example", host: "chat.example" }),
   // The node's name behind a balancer, or a website that has pointed its name at 127.0.0.1.
-  named: () => ({ origin: "https://chat.example", host: "chat.example" }),
+  named: (node) => ({ origin: `http://chat.example:${node.client}`, host: `chat.example:${node.client}` }),
 };
 
 for (const [settings, expected] of [
-  [{}, ["own", "loopback"]],
-  [{ "trusted-proxies": "127.0.0.1" }, ["own", "loopback", "named"]],
-  [{ origins: "https://elsewhere.example" }, ["own", "foreign", "named"]],
+  [{}, ["own", "loopback", "proxied"]],
+  [{ "trusted-proxies": "127.0.0.1" }, ["own", "loopback", "proxied", "named"]],
+  [{ origins: "https://elsewhere.example" }, ["own", "foreign", "proxied", "named"]],
   [{ origins: "*" }, Object.keys(PAGES)],
 ]) {
   test(
