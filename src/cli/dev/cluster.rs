@@ -116,6 +116,7 @@ impl NodePlan {
                 data: self.data.join(node_name(number)),
                 flags: flags.clone(),
                 stop: DevNodeStopTriggers::default(),
+                refusal: Arc::default(),
             }
         };
         generation.numbers().map(node).collect()

@@ -14,6 +14,7 @@ use std::{
 };
 
 use http::{Method, StatusCode};
+use parking_lot::Mutex;
 use tokio::{
     process::{Child, Command},
     sync::Notify,
@@ -31,6 +32,7 @@ const DEV_NODE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 const CRASH_RESTART_DELAY: Duration = Duration::from_secs(2);
 /// An exit within this time after the start counts as a crash, rather than a requested restart.
 const CRASH_UPTIME_THRESHOLD: Duration = Duration::from_millis(500);
+const REFUSAL_EXIT_CODE: i32 = 2;
 
 #[derive(Clone)]
 pub struct DevNode {
@@ -46,6 +48,8 @@ pub struct DevNode {
     /// All flags other than the name, data directory and ports.
     pub flags: Vec<OsString>,
     pub stop: DevNodeStopTriggers,
+    /// The error with which the node has last refused its settings or its data.
+    pub refusal: Arc<Mutex<Option<String>>>,
 }
 
 /// Triggers that stop a node's current process, after which it is restarted.
@@ -94,7 +98,14 @@ impl DevNode {
                 describe_exit_status(&ended),
                 CRASH_RESTART_DELAY.as_secs()
             ));
-            if let Some(line) = read_last_log_line(&self.log_path()) {
+            let log = read_log_tail(&self.log_path()).unwrap_or_default();
+            let is_refusal = matches!(&ended, Ok(status) if status.code() == Some(REFUSAL_EXIT_CODE));
+            if is_refusal && let Some((_, error)) = format!("\n{log}").rsplit_once("\nmoim: ") {
+                let previous = self.refusal.lock().replace(error.to_owned());
+                if previous.as_deref() != Some(error) {
+                    print_stdout(&format!("  {error}"));
+                }
+            } else if let Some(line) = log.lines().rfind(|line| !line.trim().is_empty()) {
                 print_stdout(&format!("  its log ends: {line}\n"));
             }
             shutdown.run_until_cancelled(sleep(CRASH_RESTART_DELAY)).await;
@@ -165,9 +176,13 @@ pub async fn wait_until_ready(nodes: &[DevNode]) -> Result<(), CliError> {
     let ready = async {
         for node in nodes {
             while !is_node_ready(node.client_port).await {
+                if node.refusal.lock().is_some() {
+                    return Err(CliError::Usage(format!("{} refuses to start; see above", node.name)));
+                }
                 sleep(READY_POLL_INTERVAL).await;
             }
         }
+        Ok(())
     };
     timeout(DEV_NODES_READY_TIMEOUT, ready).await.map_err(|_| {
         let logs: Vec<String> = nodes.iter().map(|node| node.log_path().display().to_string()).collect();
@@ -176,7 +191,7 @@ pub async fn wait_until_ready(nodes: &[DevNode]) -> Result<(), CliError> {
             DEV_NODES_READY_TIMEOUT.as_secs(),
             logs.join(", ")
         ))
-    })
+    })?
 }
 
 async fn wait_for_exit_or_kill(mut child: Child) {
@@ -193,7 +208,7 @@ pub fn describe_exit_status(ended: &io::Result<ExitStatus>) -> String {
 }
 
 /// Reads only the file's tail, because logs can be long.
-fn read_last_log_line(path: &Path) -> Option<String> {
+fn read_log_tail(path: &Path) -> Option<String> {
     use std::io::{Read, Seek, SeekFrom};
     const TAIL_BYTES: u64 = 4096;
     let mut file = File::open(path).ok()?;
@@ -201,5 +216,5 @@ fn read_last_log_line(path: &Path) -> Option<String> {
     file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES))).ok()?;
     let mut tail = Vec::new();
     file.take(TAIL_BYTES).read_to_end(&mut tail).ok()?;
-    String::from_utf8_lossy(&tail).lines().rfind(|line| !line.trim().is_empty()).map(str::to_string)
+    Some(String::from_utf8_lossy(&tail).into_owned())
 }

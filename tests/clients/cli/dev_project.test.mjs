@@ -43,6 +43,18 @@ test("--data keeps rooms, members and messages, also on other ports", async (t) 
   );
 });
 
+test("--data that a default would hide is refused with the line to add", async (t) => {
+  const flags = ["--data", join(project, "objects"), "--nodes=1"];
+  const { url, dev } = await startDevCluster(t, [BIN], { flags, variables: { MOIM_TEXT_TYPE: "any" } });
+  const ada = await Client.ready(url, { user: "ada" });
+  await ada.ok("join", "lobby");
+  await ada.ok("message", { room: "lobby", text: {} });
+  closeAll();
+  dev.kill("SIGINT");
+  await dev.exit;
+  assert.match(await refusal(flags), /MOIM_TEXT_TYPE=any/);
+});
+
 test("the balancer routes by the sid, so no node proxies a client that begins with long-polling", async (t) => {
   const { url, adminPorts } = await startDevCluster(t);
   const transports = ["polling", "websocket"];
@@ -58,7 +70,7 @@ test("a file overrides the defaults, and a variable the file", async (t) => {
   const key = write("jwt.secret", await moim(["token", "secret"]));
   const file = write(
     "moim.toml",
-    `auth = "open"\ncan = ["edit"]\npath = "/ws"\njwt.keys = ["${key}"]\ndrain.window = "7s"\n`,
+    `auth = "open"\ncan = ["edit"]\npath = "/ws"\njwt.keys = ["${key}"]\nrights.rooms = []\ndrain.window = "7s"\n`,
   );
   const { url } = await startDevCluster(t, [BIN], {
     flags: ["--config", file, "--nodes=1"],
