@@ -29,9 +29,10 @@
 x-settings: &settings
   MOIM_AUTH: jwt
   MOIM_JWT_KEYS: /run/secrets/jwt.secret
-  # Rooms are private: a user gets those in the token, and those that your backend adds. A lone comma is an empty list. If you
-  # upgrade a cluster that had no such line, read src/docs/operate/upgrade.md first.
+  # Rooms are private: a user gets those in the token, and those that your backend adds. A lone comma is an empty list.
   MOIM_RIGHTS_ROOMS: ","
+  # With this line, nodes don't apply that to a cluster from before 0.6.0, whose rooms may be public. They stop and ask.
+  PRIVATE_ROOMS_PRESET: "true"
   MOIM_PEER: 0.0.0.0:3200
   MOIM_JOIN: node1:3200,node2:3200,node3:3200
   MOIM_EXPECT: "3"

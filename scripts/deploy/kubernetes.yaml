@@ -111,8 +111,7 @@ spec:
             # For your own Socket.IO program, see workers-kubernetes.yaml.
             - --auth=jwt
             - --jwt-keys=/etc/moim/jwt.secret
-            # Rooms are private: a user gets those in the token, and those that your backend adds. If you upgrade a cluster that
-            # had no such line, read src/docs/operate/upgrade.md first.
+            # Rooms are private: a user gets those in the token, and those that your backend adds.
             - --rights-rooms=
             # Pods with an IPv6 address need [::] in place of each 0.0.0.0, [$(POD_IP)] in place of $(POD_IP), and --client=[::]:3000.
             - --peer=0.0.0.0:3200
@@ -134,6 +133,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            # With this, nodes don't apply --rights-rooms= to a cluster from before 0.6.0, whose rooms may be public. They stop and ask.
+            - name: PRIVATE_ROOMS_PRESET
+              value: "true"
           ports:
             - { name: clients, containerPort: 3000 }
             - { name: admin, containerPort: 3100 }

@@ -46,6 +46,8 @@ pub struct ExplicitDefaults {
     pub(crate) has_origins: bool,
     /// The settings that no source gave. Empty if the sources are not known, as after a rollback.
     pub(crate) unset: Vec<&'static str>,
+    /// True if a container file has chosen `rights.rooms`, rather than the operator.
+    pub(crate) has_preset_rooms: bool,
 }
 
 impl ExplicitDefaults {
@@ -56,6 +58,7 @@ impl ExplicitDefaults {
             is_grace_given: is_given(GRACE_SETTING),
             has_origins: is_given("origins"),
             unset: FULL_KEYS.iter().map(|key| key.name).filter(|name| !is_given(name)).collect(),
+            has_preset_rooms: false,
         }
     }
 }

@@ -67,7 +67,13 @@ pub struct Settings {
     config: FullConfig,
     /// The source that last set each setting. Unrelated to the `origins` setting, which lists browser origins.
     origins: BTreeMap<&'static str, Origin>,
+    /// True if the environment has [`PRESET_ROOMS_VARIABLE`].
+    has_preset_rooms: bool,
 }
+
+/// The container files choose private rooms on the operator's behalf, and say so with this variable. Their value then
+/// counts as a default, which may take nothing away. The name lacks moim's prefix, so that older releases ignore it.
+const PRESET_ROOMS_VARIABLE: &str = "PRIVATE_ROOMS_PRESET";
 
 impl Settings {
     /// Reads a TOML file.
@@ -130,6 +136,8 @@ impl Settings {
             let is_for_cli = name == "MOIM_ADMIN" && is_admin_value_for_cli(text);
             is_setting_env_var(name) && !is_for_cli
         };
+        let variables: Vec<_> = variables.into_iter().collect();
+        self.has_preset_rooms = variables.iter().any(|(name, text)| name == PRESET_ROOMS_VARIABLE && !text.is_empty());
         for (name, text) in variables.into_iter().filter(is_ours) {
             let key = keys::find_full_variable(&name).map_err(|near| {
                 Problem::new(format!(
@@ -179,7 +187,9 @@ impl Settings {
 
     /// Returns the cluster limits that a source explicitly set to their default value.
     pub fn explicit_defaults(&self) -> ExplicitDefaults {
-        ExplicitDefaults::of(&self.config, |name| self.origins.contains_key(name))
+        let mut defaults = ExplicitDefaults::of(&self.config, |name| self.origins.contains_key(name));
+        defaults.has_preset_rooms = self.has_preset_rooms;
+        defaults
     }
 
     /// Validates and returns the configuration.

@@ -44,10 +44,12 @@ pub(crate) enum NarrowDefault {
     Namespaces,
     TextType,
     Origins,
+    /// The container files' value, which they mark with `PRIVATE_ROOMS_PRESET`.
+    PrivateRooms,
 }
 
 impl NarrowDefault {
-    pub const ALL: [Self; 3] = [Self::Namespaces, Self::TextType, Self::Origins];
+    pub const ALL: [Self; 4] = [Self::Namespaces, Self::TextType, Self::Origins, Self::PrivateRooms];
 
     /// Those that a node with these settings has. An application may have changed a setting that no source gave.
     pub fn of(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<Self> {
@@ -55,9 +57,13 @@ impl NarrowDefault {
             Self::Namespaces => config.has_chat() && config.namespaces == ["/"],
             Self::TextType => config.has_chat() && config.text_type == TextType::String,
             Self::Origins => config.origins == [LOOPBACK_ORIGINS],
+            Self::PrivateRooms => config.has_chat() && config.rights.rooms.is_empty(),
         };
-        let is_unset = |default: &Self| defaults.unset.contains(&default.setting());
-        Self::ALL.into_iter().filter(applies).filter(is_unset).collect()
+        let is_unchosen = |default: &Self| match default {
+            Self::PrivateRooms => defaults.has_preset_rooms,
+            _ => defaults.unset.contains(&default.setting()),
+        };
+        Self::ALL.into_iter().filter(applies).filter(is_unchosen).collect()
     }
 
     pub fn setting(self) -> &'static str {
@@ -65,6 +71,7 @@ impl NarrowDefault {
             Self::Namespaces => "namespaces",
             Self::TextType => "text-type",
             Self::Origins => "origins",
+            Self::PrivateRooms => "rights.rooms",
         }
     }
 
@@ -94,14 +101,24 @@ impl NarrowDefault {
                 "Pages from any origin could connect so far, as any user. Which ones may connect from now on?",
                 [("Those of every website", "*"), ("The node's own, and any origins that you add to this list", "")],
             ),
+            Self::PrivateRooms => (
+                "The cluster's rooms may have been public so far, but the container file makes them private. Should they be?",
+                [
+                    ("No. The line replaces the file's", "*"),
+                    (
+                        "Yes. Members who joined on their own lose access. Remove PRIVATE_ROOMS_PRESET, and keep this",
+                        "",
+                    ),
+                ],
+            ),
         };
         let option = |effect, value| ChoiceOption::new(effect, self.setting(), value);
         Choice { question: question.to_owned(), options: vec![option(keeps, wide), option(ends, narrow)] }
     }
 }
 
-/// True if a cluster at this level has allowed every origin by default.
-pub(crate) fn allowed_any_origin(level: Option<Level>) -> bool {
+/// True if a cluster at this level has allowed every origin and every room by default.
+pub(crate) fn had_open_defaults(level: Option<Level>) -> bool {
     level.is_some_and(|level| level < level::LOOPBACK_ORIGINS)
 }
 
@@ -175,7 +192,10 @@ impl DefaultsCheck {
         match default {
             NarrowDefault::Namespaces => self.has_lost_namespace(state),
             NarrowDefault::TextType => self.previous.text_type == TextType::Any && has_other_text(state),
-            NarrowDefault::Origins => self.may_have_foreign_pages && allowed_any_origin(state.level()),
+            NarrowDefault::Origins => self.may_have_foreign_pages && had_open_defaults(state.level()),
+            NarrowDefault::PrivateRooms => {
+                had_open_defaults(state.level()) && state.namespaces_after(None).next().is_some()
+            }
         }
     }
 

@@ -31,10 +31,11 @@ const PERMANENT_REFUSAL_FILES: [&str; 7] = [
 ];
 
 /// Expressions that compare levels without `cluster_supports`, with the reason.
-const ALLOWED_LEVEL_COMPARISONS: [(&str, &str); 4] = [
+const ALLOWED_LEVEL_COMPARISONS: [(&str, &str); 5] = [
     ("cluster.level >= Some(level::DEPLOY_MARKS)", "the command line has only the number from the admin port"),
     ("status.level.max(known_to_all) >= Some(level::IMPORT_IDS)", "a command has only the cluster's status"),
     ("former_max_level < Some(level::KNOWN.max)", "compares two programs, and asks for no feature"),
+    ("level < level::LOOPBACK_ORIGINS", "asks which release has served so far, and for no feature"),
     ("(level::BASE..=level).rev()", "lists the directories of golden files"),
 ];
 

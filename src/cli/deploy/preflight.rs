@@ -16,7 +16,7 @@ use crate::{
     },
     config::choices::describe_missing,
     node::{
-        defaults_check::{CHECKED_ROOMS_MAX, FORMER_NAMESPACES, NarrowDefault, allowed_any_origin},
+        defaults_check::{CHECKED_ROOMS_MAX, FORMER_NAMESPACES, NarrowDefault, had_open_defaults},
         upgrade::FullNodePlan,
     },
 };
@@ -82,7 +82,10 @@ impl<'a> Preflights<'a> {
                 list_namespaces(admin).await?.iter().any(is_lost)
             }
             NarrowDefault::TextType => has_other_text(admin).await?,
-            NarrowDefault::Origins => allowed_any_origin(self.poller.latest().level),
+            NarrowDefault::Origins => had_open_defaults(self.poller.latest().level),
+            NarrowDefault::PrivateRooms => {
+                had_open_defaults(self.poller.latest().level) && !list_namespaces(admin).await?.is_empty()
+            }
         };
         self.checked.push((default, result));
         Ok(result)

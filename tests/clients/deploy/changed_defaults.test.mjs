@@ -278,4 +278,34 @@ for (const [name, { read, names, form, field }] of Object.entries(CONTAINER_FILE
       }
     }),
   );
+
+  test(
+    `the new ${name} makes the rooms of a new cluster private, but asks first in a cluster of 0.5.0`,
+    needsRelease,
+    withSite(1, "", async ({ cluster, site, released }) => {
+      const [node] = cluster.nodes;
+      const shipped = read();
+      const [preset] = script(`deploy/${name}`).match(/PRIVATE_ROOMS_PRESET/);
+      node.env = {};
+      node[field] = { [names.auth]: shipped[names.auth], [names.keys]: site.keys };
+      await site.start(released());
+      await (await site.login("ada")).ok("join", room);
+
+      node[field][names.rooms] = shipped[names.rooms];
+      node.env[preset] = "true";
+      site.install(BIN);
+      assert.deepEqual((await site.refusedRestart(node)).map(withoutComment), [KEEPING[0], ENDING[0]]);
+
+      const startsPrivate = async () => {
+        await site.start(BIN);
+        assert.equal((await (await site.login("eve")).request("join", room)).error.code, "forbidden");
+        await node.term();
+      };
+      delete node.env[preset];
+      await startsPrivate();
+      node.env[preset] = "true";
+      node.data += "-new";
+      await startsPrivate();
+    }),
+  );
 }
