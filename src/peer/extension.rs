@@ -22,7 +22,7 @@ pub enum Request {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub enum Response {
+enum Response {
     Count(usize),
 }
 
@@ -32,9 +32,9 @@ pub async fn count(store: &Store, node: NodeId, request: &Request, timeout: Dura
     Some(count)
 }
 
-/// Returns `None` if the bytes are not a known [`Request`].
-pub fn respond(request: &[u8], handle: impl FnOnce(Request) -> Response) -> Option<Bytes> {
-    encode(&handle(decode(request)?))
+/// Returns `None` if the bytes are not a known [`Request`], or `count` has no result.
+pub fn respond(request: &[u8], count: impl FnOnce(Request) -> Option<usize>) -> Option<Bytes> {
+    encode(&Response::Count(count(decode(request)?)?))
 }
 
 fn encode(message: &impl Serialize) -> Option<Bytes> {
@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn messages_keep_their_bytes() {
         assert_eq!(encode(&Request::Connects).unwrap()[..], [2, 0]);
-        assert_eq!(respond(&[2, 0], |_| Response::Count(7)).unwrap()[..], [2, 0, 7]);
+        assert_eq!(respond(&[2, 0], |_| Some(7)).unwrap()[..], [2, 0, 7]);
         assert_eq!(respond(&[1, 0], |_| unreachable!()), None);
     }
 

@@ -39,11 +39,13 @@ pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
     peer::respond_to_peer_request(&request, |request| handle_peer_request(&node, request)).await
 }
 
-fn handle_extension_request(node: &Node, request: extension::Request) -> extension::Response {
-    extension::Response::Count(match request {
-        extension::Request::Connects => node.sessions.connects_in_progress(),
-        extension::Request::EmitReceivers { ns, targets } => node.chat.seats.emit_receivers(&ns, &targets).len(),
-    })
+fn handle_extension_request(node: &Node, request: extension::Request) -> Option<usize> {
+    match request {
+        extension::Request::Connects => Some(node.sessions.connects_in_progress()),
+        // The count would lack the clients that an upgrade in place has not yet resumed.
+        extension::Request::EmitReceivers { .. } if node.upgrade.is_resuming_clients() => None,
+        extension::Request::EmitReceivers { ns, targets } => Some(node.chat.seats.emit_receivers(&ns, &targets).len()),
+    }
 }
 
 async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {

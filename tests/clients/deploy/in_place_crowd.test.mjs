@@ -104,7 +104,7 @@ test(
 );
 
 test(
-  "an operator's disconnect during the pause takes effect, and an emit is delivered or reported",
+  "an operator's disconnect during the pause takes effect, and an emit is delivered but not counted",
   withCluster({ start: false }, async ({ cluster }) => {
     const [node, other] = cluster.nodes;
     const duringPause = holdSuccessor(node, cluster.folder);
@@ -112,8 +112,9 @@ test(
     await cluster.allReady();
     const [ada, bob] = await Promise.all(["ada", "bob"].map((user) => Client.ready(node.url, { user })));
     const post = async (path, body) => (await http(other.admin, path, { method: "POST", body })).json;
-    const emit = () => post("/v1/emit", { users: ["bob"], event: "notice" });
-    const emitted = duringPause(() => post("/v1/users/ada/disconnect", { reconnect: true })).then(() =>
+    const emit = (event = "notice") => post("/v1/emit", { users: ["bob"], event });
+    const disconnect = () => post("/v1/users/ada/disconnect", { reconnect: true });
+    const emitted = duringPause(() => Promise.all([disconnect(), emit("paused")])).then(() =>
       eventually("the node responds", () => emit().then((result) => result.unreachable.length === 0 && result), {
         every: 1,
       }),
@@ -121,6 +122,7 @@ test(
     const [outcome, { sockets }] = await Promise.all([upgrade(node), emitted]);
     assert.deepEqual([outcome, sockets], [[1, 1], 1]);
     assert.equal((await ada.waitReady(2)).recovered, true);
+    await bob.next("paused");
     stayed(bob);
   }),
 );
