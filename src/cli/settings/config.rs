@@ -73,11 +73,13 @@ fn show_settings(settings: SettingsArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns every default as a commented-out line. Keys are dotted, as in the manual, because a table header would
+/// Returns `rights.rooms = []`, and every other default as a commented-out line. Keys are dotted, as in the manual, because a table header would
 /// capture any line pasted below it.
 fn default_config_toml() -> String {
-    let mut text =
-        String::from("# moim's settings with their defaults. Flags and MOIM_ variables override this file.\n");
+    let mut text = String::from(
+        "# moim's settings. The comments show the defaults. Flags and MOIM_ variables override this file.\n\
+         # Set auth. Rooms are private here, so to let every user join every room, also set rights.rooms = [\"*\"].\n",
+    );
     let mut section = "";
     for key in FULL_KEYS {
         let key_section = key.name.split_once('.').map_or("", |(section, _)| section);

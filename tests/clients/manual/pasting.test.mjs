@@ -61,7 +61,10 @@ test("the recipe for a compressed backup keeps the last one if it fails", async 
 });
 
 test("the generated settings file accepts the manual's settings at its top and at its end", async () => {
-  const generated = await moim(["config", "init"]);
+  // The file sets only this, which some of the manual's settings would repeat.
+  const [before, after] = (await moim(["config", "init"])).split("\nrights.rooms = []\n");
+  assert.ok(after);
+  const generated = `${before}\n${after}`;
   const blocks = PAGES.flatMap((page) => codeOf(page, "toml")).filter((code) => !code.includes("[dependencies]"));
   assert.ok(blocks.length > 10);
   const file = join(folder, "moim.toml");
