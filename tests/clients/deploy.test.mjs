@@ -65,7 +65,7 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
     const [node] = cluster.nodes;
 
     await step("a client with a token gets in, and the pods are one cluster", async () => {
-      const jwt = token(readFileSync(join(cluster.folder, "jwt.secret"), "utf8").trim(), { sub: unique("ada") });
+      const jwt = token(readFileSync(join(cluster.folder, "jwt.secret"), "utf8").trim(), { sub: unique("ada"), rooms: ["lobby"] });
       const client = await Client.ready(node.url, { auth: { token: jwt } });
       await client.ok("join", "lobby");
     });

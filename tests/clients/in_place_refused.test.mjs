@@ -48,7 +48,7 @@ test("an upgrade that is not possible is refused with its reason, and nobody not
       "another program": [(file) => copyFileSync("/bin/true", file), /node1: \S+moim is not moim/],
       "half a program": [(file) => writeFileSync(file, "", { mode: 0o755 }), /node1: \S+moim cannot be run: Exec format error/],
       "a program that crashes": [script("kill -SEGV $$"), /does not start .*SIGSEGV/],
-      "a program that is too old": [script("echo \"error: unexpected argument '--take-over-check' found\" >&2; exit 2"), /cannot take over from this one; restart it instead/],
+      "a program that is too old": [script("echo \"error: unexpected argument '--take-over-check' found\" >&2; exit 2"), /cannot take over from this one, and can no longer read/],
       "a program that nobody may execute": [(file) => (copyFileSync(BIN, file), chmodSync(file, 0o644)), /cannot be run: Permission denied/],
     };
     for (const [name, [write, why]] of Object.entries(programs)) {

@@ -71,7 +71,7 @@ class LoginService {
   }
 
   token(sub, claims) {
-    return token(this.keys[this.current].privateKey, { sub, ...claims }, { alg: "ES256", header: { kid: this.current } });
+    return token(this.keys[this.current].privateKey, { sub, iss: "login", ...claims }, { alg: "ES256", header: { kid: this.current } });
   }
 }
 
@@ -81,7 +81,7 @@ after(() => login?.close());
 // The node also has a file with a private key. The log warns of it once.
 const own = join(folder, "own.pem");
 writeFileSync(own, pairs().EdDSA.privateKey.export({ type: "pkcs8", format: "pem" }));
-const settings = { "jwt.keys": `${login?.url},${own}`, "jwt.leeway": "0s" };
+const settings = { "jwt.keys": `${login?.url},${own}`, "jwt.issuer": "login", "jwt.leeway": "0s" };
 
 test("a login service changes its keys under load, and is away", { skip },
   withCluster({ auth: "jwt", settings, start: false }, async ({ cluster, step }) => {
@@ -127,7 +127,7 @@ test("a login service changes its keys under load, and is away", { skip },
       const reads = login.reads;
       const stranger = pairs().ES256.privateKey;
       const reasons = await Promise.all(Array.from({ length: 20 }, async () => {
-        const client = new Client(two.url, { auth: { token: token(stranger, { sub: "eve" }, { alg: "ES256", header: { kid: unique("kid") } }) } });
+        const client = new Client(two.url, { auth: { token: token(stranger, { sub: "eve", iss: "login" }, { alg: "ES256", header: { kid: unique("kid") } }) } });
         const error = await new Promise((resolve) => client.socket.on("connect_error", resolve));
         return error.data?.reason;
       }));
@@ -165,7 +165,7 @@ test("a page that is no set of keys is never taken for a secret", { skip },
       login.page = published;
       node.start();
       await cluster.ready(node);
-      const client = new Client(node.url, { auth: { token: token(page, { sub: "eve" }) } });
+      const client = new Client(node.url, { auth: { token: token(page, { sub: "eve", iss: "login" }) } });
       await eventually("it asks again", () => client.connects.length > 1);
       assert.deepEqual([client.readies, client.finals], [[], []]);
       await node.logged(why);
@@ -235,7 +235,7 @@ test("a rotation ends the key of a deleted file, and a missing folder ends none"
     const clientOf = (name) => new Client(node.url, { auth: { token: token(keys[name], { sub: unique("user") }) } });
     const refused = (client) => eventually("it is refused for good", () => client.finals.length > 0);
     const warnings = async () => (await cluster.admin(node, "/v1/cluster")).nodes[0].warnings.join("\n");
-    const check = (options) => moim(["config", "check", "--auth", "jwt", "--jwt-keys", setting], options);
+    const check = (options) => moim(["config", "check", "--auth", "jwt", "--rights-rooms=", "--jwt-keys", setting], options);
     const [old, next, mounted] = Object.keys(files).map(clientOf);
     await Promise.all([old, next, mounted].map((client) => client.waitReady()));
 

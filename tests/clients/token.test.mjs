@@ -58,7 +58,7 @@ test("a signing key that cannot be used is named, and a key for encryption is no
   const others = [{ kty: "EC", crv: "P-521", alg: "ES512", kid: "large" }, { kty: "OKP", crv: "Ed448" }, { ...jwk, alg: "ECDH-ES" }];
   const set = file(JSON.stringify({ keys: [jwk, ...others] }));
   const jwt = token(usable.privateKey, { sub: "ada" }, { alg: "ES384" });
-  for (const args of [["config", "check", "--auth", "jwt", "--jwt-keys", set], ["token", "check", "--key", set, jwt]]) {
+  for (const args of [["config", "check", "--auth", "jwt", "--rights-rooms=", "--jwt-keys", set], ["token", "check", "--key", set, jwt]]) {
     const { code, text } = moim(...args);
     const line = text.replaceAll(/\s+/g, " ");
     assert.equal(code, 0, text);

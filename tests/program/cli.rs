@@ -80,11 +80,12 @@ fn config_check_refuses_what_serve_refuses() {
     };
     let empty = file("empty", "");
     let word = file("word", "word");
-    let cases: [&[&str]; 10] = [
+    let cases: [&[&str]; 11] = [
         &[],
         &["--auth", "jwt"],
-        &["--auth", "jwt", "--jwt-keys", &empty],
-        &["--auth", "jwt", "--jwt-keys", "nowhere"],
+        &["--auth", "jwt", "--rights-rooms=", "--jwt-keys", &empty],
+        &["--auth", "jwt", "--rights-rooms=", "--jwt-keys", "nowhere"],
+        &["--auth", "jwt", "--jwt-keys", &word],
         &["--auth", "open", "--cluster-secret-file", "nowhere"],
         &["--auth", "open", "--cluster-secret-file", &empty],
         &["--auth", "open", "--tls-cert", &word, "--tls-key", &word],

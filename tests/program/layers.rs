@@ -24,7 +24,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ),
     (
         "src/workers",
-        "npm program namespaces status operator_request message frame stop_log socket_table unhandled_events \
+        "npm program namespaces status message operator_request frame stop_log socket_table unhandled_events \
          worker_clock fence_probes input_queue link router_node router socket_handlers connection \
          first_request recovery connect upgrade owner",
     ),

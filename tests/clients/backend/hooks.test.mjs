@@ -205,7 +205,7 @@ test(
 test(
   "a silent backend fails a long queue after two timeouts",
   withBackend(
-    { nodes: 1, settings: { "hook.timeout": "1s", "backend.check": "message,react", "text-type": "any" } },
+    { nodes: 1, settings: { "hook.timeout": "1s", "backend.check": "message,edit,react", "text-type": "any" } },
     async ({ cluster, backend }) => {
       const ada = await member(cluster.nodes[0], "ada");
       backend.check = never;

@@ -237,7 +237,7 @@ test(
 test(
   "after a retryable refusal, a message is repeated before any later one, and a backend's event is not",
   withBackend(
-    { nodes: 1, settings: { "backend.check": "message,react", "backend.forward": "pay" } },
+    { nodes: 1, settings: { "backend.check": "message,edit,react", "backend.forward": "pay" } },
     async ({ cluster, backend, cleanup }) => {
       const { socket } = connect(cleanup, cluster.nodes[0].url, { auth: { user: "ada" } });
       const emitted = [];

@@ -134,7 +134,7 @@ test(
     }) => {
       await step("it is served as a module, also to a page of another origin", async () => {
         const { headers, text } = await http(node.client, "/socket.io/moim-store.mjs", {
-          headers: { origin: "https://app.example" },
+          headers: { origin: "http://localhost:5173" },
         });
         assert.match(headers["content-type"], /^text\/javascript/);
         assert.ok(headers["access-control-allow-origin"]);

@@ -180,7 +180,7 @@ test(
         [2, 9, [[...ids.keys()], false, false]],
       ]) {
         const { messages, more, newer } = await ada.ok("history", { room, around: ids[nth], limit });
-        assert.deepEqual([messages.map(({ text }) => text), more, newer], expected);
+        assert.deepEqual([messages.map(({ text }) => Number(text)), more, newer], expected);
       }
     });
 

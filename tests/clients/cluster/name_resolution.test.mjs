@@ -7,7 +7,7 @@ import { once } from "node:events";
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
-import { SigningKey } from "../deploy/support/services.mjs";
+import { ISSUER, SigningKey } from "../deploy/support/services.mjs";
 import { Backend } from "../harness/backend.mjs";
 import { adminOf, moim } from "../harness/cli.mjs";
 import { Client, unique } from "../harness/client.mjs";
@@ -55,7 +55,7 @@ class NamedServices {
     return {
       ...(auth === "hook"
         ? { "hook.url": named("hook", this.hook) }
-        : { "jwt.keys": named("keys", this.keyServer), "jwt.plain-http": true }),
+        : { "jwt.keys": named("keys", this.keyServer), "jwt.plain-http": true, "jwt.issuer": ISSUER }),
       "backend.url": named("backend", this.backend),
       "webhook.url": named("webhook", this.backend),
       "backend.check": "message,react",

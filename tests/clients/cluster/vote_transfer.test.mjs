@@ -188,7 +188,8 @@ describe("votes", () => {
     withFleet({}, async ({ cluster, fleet }) => {
       const [old, ...others] = fleet.running;
       const keys = `http://127.0.0.1:${await freePort()}/keys`;
-      const spare = await fleet.create({ ...TAKE_VOTES, auth: "jwt", "jwt-keys": keys });
+      const jwt = { auth: "jwt", "jwt-keys": keys, "jwt-issuer": "login", "rights-rooms": "*" };
+      const spare = await fleet.create({ ...TAKE_VOTES, ...jwt });
       spare.start();
       await eventually("it is a spare", async () =>
         /it is a spare/.test((await cluster.admin(old, `/v1/nodes/${spare.name}`)).note),

@@ -96,7 +96,7 @@ test(
   }),
 );
 
-const RELOADING = { settings: { ...settings, auth: "hook", "drain.deadline": "10m" } };
+const RELOADING = { settings: { ...settings, auth: "hook", "rights.rooms": ["*"], "drain.deadline": "10m" } };
 
 test(
   "clients that leave after an upgrade in place have the same pace",

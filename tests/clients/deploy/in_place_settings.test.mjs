@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { withConfiguredNodes } from "./changed_settings/configured_node.mjs";
 import { EXIT } from "./support/command.mjs";
 import { address } from "./support/deployment.mjs";
-import { SigningKey, deadUrl } from "./support/services.mjs";
+import { JWT, SigningKey, deadUrl } from "./support/services.mjs";
 import { Backend } from "../harness/backend.mjs";
 import { Client, closeAll, unique } from "../harness/client.mjs";
 import { BIN, withCluster } from "../harness/cluster.mjs";
@@ -191,7 +191,7 @@ test(
     const keyServer = await Backend.start();
     cleanup(() => keyServer.close());
     keyServer.answer = () => ({ status: 200, body: published.jwks });
-    node.configure({ auth: "jwt", "jwt.keys": [first.file], "jwt.plain-http": true, namespaces: ["/", "/support"] });
+    node.configure({ ...JWT, "jwt.keys": [first.file], "jwt.plain-http": true, namespaces: ["/", "/support"] });
     node.start();
     await node.ready();
     const exp = Math.floor(Date.now() / 1000) + 3600;
@@ -351,10 +351,10 @@ test(
 
     await step("moim upgrade names the settings before it begins", async () => {
       const key = new SigningKey(cluster.folder, "login");
-      node.configure({ auth: "jwt", can: ["react"], "session.ttl": "5m", "jwt.keys": [key.file] });
+      node.configure({ ...JWT, can: ["react"], "session.ttl": "5m", "jwt.keys": [key.file] });
       // The clients have no tokens.
       const { stderr } = await node.run(["upgrade", "--allow-refusals"]).exits(EXIT.done);
-      assert.match(stderr, new RegExp(`^${node.name}: clients reconnect, because auth and can change`, "m"));
+      assert.match(stderr, new RegExp(`^${node.name}: clients reconnect, because auth and can and .* change`, "m"));
     });
   }),
 );

@@ -350,7 +350,7 @@ test(
 
 test(
   "a changed node withdraws if it turns away the usual handshake, or refuses every message",
-  withCluster({ settings: { path: PATH } }, async ({ cluster, cleanup, step }) => {
+  withCluster({ settings: { path: PATH, origins: ORIGIN } }, async ({ cluster, cleanup, step }) => {
     const [node, old] = cluster.nodes;
     const options = { path: PATH, extraHeaders: { origin: ORIGIN } };
     const residents = await Promise.all(USERS.map((user) => Client.ready(old.url, { user, ...options })));

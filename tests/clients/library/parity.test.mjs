@@ -50,9 +50,7 @@ test("both columns of the manual's table are code of the two programs", () => {
 });
 
 for (const keep of ["", "events"]) {
-  // Missed events are replayed only if the program asks for that.
-  const events = expected.comeback.events.filter((event) => keep || !/missed|picture/.test(event));
-  const comesBack = async (options) => assert.deepEqual(await comeback(options), { ...expected.comeback, events });
+  const comesBack = async (options) => assert.deepEqual(await comeback(options), expected.comeback);
   const kind = keep ? "with kept events" : "without kept events";
 
   test(
@@ -129,10 +127,9 @@ test(
         assert.equal((await ada.call("move"))[0].error.code, "bad_request");
         await node.logged(/its parameters do not match the event's arguments.*event="move"/);
       });
-      await step("a kept event that the log cannot take reaches nobody", async () => {
-        for (const size of [1_900_000, 1]) ada.socket.emit("picture", Buffer.alloc(size));
-        assert.equal((await bob.next("picture"))[0].length, 1);
-        await node.logged(/broadcast has failed/);
+      await step("an event that the log cannot take reaches the connected clients", async () => {
+        ada.socket.emit("picture", Buffer.alloc(1_900_000));
+        assert.equal((await bob.next("picture"))[0].length, 1_900_000);
       });
       await step("a client with too many rooms to save is not recovered", async () => {
         ada.socket.emit("join", "x".repeat(300_000));

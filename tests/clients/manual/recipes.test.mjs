@@ -203,7 +203,7 @@ test(
 
 test(
   "the emitter reaches rooms, users and sockets on all nodes, with exceptions",
-  withCluster({}, async ({ cluster }) => {
+  withCluster({ settings: { namespaces: "/,/group-chat" } }, async ({ cluster }) => {
     process.env.MOIM_NODES = cluster.nodes.map(({ admin }) => `http://127.0.0.1:${admin}`).join();
     const io = new (await import(file("emitter.mjs"))).Emitter();
     const clients = await Promise.all(

@@ -187,7 +187,11 @@ test(
 
     await step("a client recovers its session while each node is recreated at a new address", async () => {
       await eventually("HAProxy has found a node", async () => (await http(port, "/readyz")).status === 200);
-      const jwt = token(secret("nodes/jwt.secret"), { sub: unique("ada"), exp: Math.floor(Date.now() / 1000) + 3600 });
+      const jwt = token(secret("nodes/jwt.secret"), {
+        sub: unique("ada"),
+        rooms: ["lobby"],
+        exp: Math.floor(Date.now() / 1000) + 3600,
+      });
       const client = await Client.ready(`http://127.0.0.1:${port}`, { auth: { token: jwt } });
       await client.ok("join", "lobby");
       for (const node of cluster.nodes) {

@@ -232,7 +232,7 @@ test(
     await cluster.allReady();
 
     for (const [version, library] of Object.entries(LIBRARIES)) {
-      for (const recovery of [undefined, {}]) {
+      for (const recovery of [undefined, { skipMiddlewares: false }]) {
         await app.reset();
         const context = await setUp(app, { library, recovery });
         for (const [name, run] of Object.entries(STEPS))

@@ -17,8 +17,8 @@ test(
     for (const [recovery, gap] of [
       [undefined, false],
       [undefined, true],
-      [{}, false],
-      [{}, true],
+      [{ skipMiddlewares: false }, false],
+      [{ skipMiddlewares: false }, true],
     ]) {
       await scenario(
         `through three deploys ${recovery ? "with" : "without"} recovery, with a ${gap ? "gap" : "successor"}`,
@@ -71,9 +71,9 @@ test(
               await assertEndings(old, client.id, ["onRelease"]);
               await assertEndings(worker, client.id, []);
             }
-            assert.equal(worker.lines("middleware").length, recovery ? 0 : clients.length);
+            assert.equal(worker.lines("middleware").length, clients.length);
             assert.deepEqual(await app.stopOf(old), { moved: 2, moved_with_gap: gap ? 2 : 0, reconnected: {} });
-            assert.doesNotMatch(old.log(), /moim:(?! recovery skips)/);
+            assert.doesNotMatch(old.log(), /moim:/);
           }
 
           for (const client of clients.slice(0, 3))
@@ -146,7 +146,7 @@ test(
       ]);
     });
 
-    for (const recovery of [undefined, {}]) {
+    for (const recovery of [undefined, { skipMiddlewares: false }]) {
       await scenario(
         `an idle client does not wait for a busy one, whose handler still reaches it ${recovery ? "with" : "without"} recovery`,
         async () => {

@@ -132,11 +132,12 @@ test(
     });
 
     await scenario("a client does not recover past a refusal or a new move.version", async () => {
-      const old = await app.start("roles", { recovery: {} });
+      const recovery = { skipMiddlewares: false };
+      const old = await app.start("roles", { recovery });
       const [expired, valid] = [await app.connect("/", { auth: { isExpired: true } }), await app.connect()];
-      const next = await app.deploy(old, { recovery: {} });
+      const next = await app.deploy(old, { recovery });
       await expired.hasHistory(...RECONNECTED);
-      await app.deploy(next, { recovery: {}, options: { move: { version: 2 } } });
+      await app.deploy(next, { recovery, options: { move: { version: 2 } } });
       await valid.hasHistory(...RECONNECTED);
     });
 

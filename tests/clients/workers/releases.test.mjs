@@ -122,7 +122,7 @@ test(
   { skip: skipWithoutRelease(FIRST) },
   withWorkers({ nodes: 1, start: false }, async ({ app, cluster }) => {
     await startRelease(cluster, FIRST);
-    let worker = await app.start("handover", { recovery: {} });
+    let worker = await app.start("handover", { recovery: { skipMiddlewares: false } });
     const clients = await app.connectToAllNodes();
     await Promise.all(clients.map((client) => client.request("fill")));
     const describe = () => Promise.all(clients.map(async (client) => (await client.request("describe")).state));

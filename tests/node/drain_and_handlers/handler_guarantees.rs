@@ -391,6 +391,9 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
             assert_eq!(event, json!(["sent", "to you", "all"]), "{method}");
         }
         assert_eq!(ada.next_event().await[0], "moim:offset", "{method}");
+        if !matches!(method, "volatile" | "timeout" | "volatile io.to" | "file") {
+            assert_eq!(ada.next_event().await[0], "moim:offset", "{method} is stored, which advances the offset");
+        }
         ada = ada.reconnect(&node).await;
         assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true, "{method}");
     }

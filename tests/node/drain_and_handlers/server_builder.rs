@@ -26,7 +26,7 @@ fn minimal_config(data: &TempDir) -> Config {
 async fn app_serves_its_routes_and_handlers_on_one_port() {
     let data = tempfile::tempdir().expect("a directory");
     let (stop, stopped) = oneshot::channel::<()>();
-    let server = Server::builder(minimal_config(&data))
+    let server = Server::builder(Config { origins: vec!["*".to_owned()], ..minimal_config(&data) })
         .on("/game", async |socket: SocketRef| socket.join("table"))
         .event("/game", "add", async |socket: SocketRef, Data::<(i64, i64)>((a, b))| {
             socket.emit("sum", &(a + b)).expect("it is there");

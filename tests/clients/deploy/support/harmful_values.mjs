@@ -190,7 +190,7 @@ export const HARMFUL_VALUES = {
       customize: ({ backend }) => (backend.check = () => refusal("not_found")),
       settings: () => ({ "backend.check": ["edit"] }),
     },
-    value: ["edit", "message"],
+    value: ["edit", "react", "message"],
   },
   "backend.forward": "it cannot name an event of the chat",
   "backend.secret-file": { value: (given) => [secretOf(given, newWebhookSecret)] },

@@ -8,6 +8,8 @@ import { SignedBackend } from "../../harness/signed_backend.mjs";
 import { token } from "../../harness/tokens.mjs";
 
 export const ISSUER = "https://login.example";
+/// What a node needs for tokens, apart from the keys.
+export const JWT = { auth: "jwt", "jwt.issuer": [ISSUER], "rights.rooms": ["*"] };
 export const ORIGIN = "https://chat.example";
 
 /// A URL at which nothing listens.
@@ -50,11 +52,10 @@ export class Services {
 
   /// Settings with which a node uses these services.
   get settings() {
-    const jwt = { auth: "jwt", "jwt.issuer": [ISSUER] };
     const auth = {
-      "key file": { ...jwt, "jwt.keys": [this.key.file] },
-      "key URL": { ...jwt, "jwt.keys": [this.keyServer.url], "jwt.plain-http": true },
-      hook: { auth: "hook", "hook.url": this.hook.url },
+      "key file": { ...JWT, "jwt.keys": [this.key.file] },
+      "key URL": { ...JWT, "jwt.keys": [this.keyServer.url], "jwt.plain-http": true },
+      hook: { auth: "hook", "hook.url": this.hook.url, "rights.rooms": ["*"] },
     };
     const backend = {
       "backend.url": this.backend.url,

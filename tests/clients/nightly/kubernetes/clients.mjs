@@ -12,7 +12,7 @@ import { SERVICE_URL } from "./services.mjs";
 const RECONNECTION = { reconnectionDelay: 1000, reconnectionDelayMax: 5000 };
 
 function auth(user) {
-  const claims = { sub: user, iss: "login", exp: Math.floor(Date.now() / 1000) + 3600 };
+  const claims = { sub: user, iss: "login", rooms: ["*"], exp: Math.floor(Date.now() / 1000) + 3600 };
   return { token: token(readFile("jwt.secret").trim(), claims) };
 }
 

@@ -38,7 +38,7 @@ export async function runTrial({ folder, image, compose }) {
   await eventually("HAProxy has found a node", async () => (await http(3000, "/readyz")).status === 200);
 
   const auth = (user) => ({
-    token: token(secret("nodes/jwt.secret"), { sub: user, exp: Math.floor(Date.now() / 1000) + 3600 }),
+    token: token(secret("nodes/jwt.secret"), { sub: user, rooms: ["*"], exp: Math.floor(Date.now() / 1000) + 3600 }),
   });
   const load = await Load.start({ urls: ["http://127.0.0.1:3000"], clients: 12, rooms: 4, rate: 10, auth });
   const ids = load.members.map(({ client }) => client.socket.id).sort();

@@ -4,7 +4,7 @@ import { config, createIo, serve } from "../runtime.mjs";
 const io = createIo({ connectionStateRecovery: { skipMiddlewares: false } });
 io.use((socket, next) => {
   socket.data.user = socket.handshake.auth.user;
-  socket.data.messages = 0;
+  socket.data.messages ??= 0;
   next();
 });
 io.on("connection", (socket) => {
