@@ -1,4 +1,4 @@
-// What a backend costs: the latency that a check adds beside a bare HTTP request, a webhook's CPU, and the lookup for a push.
+// What a backend costs: the latency that a check adds beside a bare HTTP request, an emit, a webhook's CPU, and the lookup for a push.
 //
 //     MOIM_BIN=target/release/moim node tests/clients/bench/backend.mjs
 import { fork } from "node:child_process";
@@ -71,9 +71,10 @@ async function measure(port, clusters) {
     print({ [`${name}, CPU µs a message`]: (cpu * 1000) / BURST });
     actions[name] = () => send(clients[0]);
   }
-  await compareLatency(actions);
-
   const [{ admin }] = clusters.plain.nodes;
+  const emit = (volatile) => call(admin, "/v1/emit", { users: ["u0"], event: "notice", args: [message], volatile });
+  await compareLatency({ ...actions, emit: () => emit(false), "volatile emit": () => emit(true) });
+
   await times(MEMBERS, (n) => call(admin, `/v1/users/member${n}/join`, { room: "all" }));
   const { id } = JSON.parse(await call(admin, "/v1/rooms/all/messages", { text: "news" }));
   // After a restart, the rows come from the checkpoint instead of from memory.
