@@ -181,7 +181,12 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     // A trailing `null` keeps clients from taking a final string, or the event's name, for a recovery offset.
     wait_for_packet(&mut ann, r#"42["note",{"n":1.0},"text",null]"#).await;
     wait_for_packet(&mut bo, r#"42["note",{"n":1.0},"text",null]"#).await;
-    let next = bo.next().await.expect("open").expect("a packet").into_text().expect("text");
+    let next = loop {
+        let packet = bo.next().await.expect("open").expect("a packet").into_text().expect("text");
+        if !packet.starts_with(r#"42["moim:offset""#) {
+            break packet;
+        }
+    };
     assert_eq!(next.as_str(), r#"42["bell",null]"#, "`note` came once, although several selectors match bo");
     wait_for_packet(&mut bo, r#"42["dot",1]"#).await;
 

@@ -103,7 +103,7 @@ mod tests {
     fn generated_config_file_lists_every_default() {
         let file: String = default_config_toml()
             .lines()
-            .skip(1)
+            .skip(2)
             .map(|line| line.strip_prefix("# ").unwrap_or(line))
             .filter(|line| line.contains(" = "))
             .flat_map(|line| [line, "\n"])
