@@ -34,7 +34,8 @@ async fn open_node_on_directory(data: &Path) -> InProcessNode {
         expect: 1,
         secret: Secret::default(),
         certificates: Default::default(),
-        limits: Limits::default(),
+        // The stored messages are older than the default lifetime.
+        limits: Limits { history_ttl_ms: u64::MAX, ..Limits::default() },
         node_timeout: Duration::from_secs(5),
         session_ttl: Duration::from_secs(120),
         presence_grace: Duration::from_secs(20),
@@ -72,7 +73,8 @@ async fn the_data_directory_of_the_first_version_opens_with_its_contents() {
     let node = open_node_on_directory(&data).await;
     let (_, hash) = node.store.hash_at(Some(index.parse().unwrap())).expect("the node has applied that index");
     assert_eq!(format!("{hash:032x}"), expected_hash);
-    assert_eq!(node.lobby_texts(), (0..GOLDEN_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
+    let mut texts: Vec<_> = (0..GOLDEN_MESSAGE_COUNT).map(nth_message_text).collect();
+    assert_eq!(node.lobby_texts(), texts);
     node.store.read(|state| {
         let page_size = 9;
         let members = state.members(&test_ns(), &lobby_room(), None, page_size);
@@ -82,7 +84,10 @@ async fn the_data_directory_of_the_first_version_opens_with_its_contents() {
     // The node must also be able to continue from this directory, like any node of this version.
     wait_until(|| node.store.status().level == Some(KNOWN.max)).await;
     let by = node.open_lobby_session("carol").await;
-    node.execute_with_retry(publish_command(&by, "\"after\"")).await;
+    let text = "\"after\"";
+    node.execute_with_retry(publish_command(&by, text)).await;
+    texts.push(text.to_owned());
+    assert_eq!(node.lobby_texts(), texts);
     node.store.close().await.unwrap();
 }
 
