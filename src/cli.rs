@@ -108,6 +108,9 @@ enum MoimCommand {
     Completions { shell: clap_complete::Shell },
 }
 
+/// The exit code for invalid arguments or settings.
+const USAGE_EXIT_CODE: u8 = 2;
+
 /// Why a command failed. The variant determines the exit code.
 #[derive(Debug)]
 pub enum CliError {
@@ -140,7 +143,7 @@ impl CliError {
     fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,
-            Self::Usage(_) | Self::FileMissing(_) => 2,
+            Self::Usage(_) | Self::FileMissing(_) => USAGE_EXIT_CODE,
             Self::Unsafe(_) | Self::NeedsRestart(_) => 3,
             Self::Reported(code) => *code,
         }

@@ -121,6 +121,11 @@ pub fn minify_json(json: &str) -> String {
     minified
 }
 
+/// True if a JSON value is a string. The value must be valid, and have no leading whitespace.
+pub fn is_json_string(json: &str) -> bool {
+    json.starts_with('"')
+}
+
 pub fn is_nested_too_deep(json: &str) -> bool {
     let opening_brackets = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
     if opening_brackets <= JSON_DEPTH_MAX {

@@ -28,6 +28,7 @@ use crate::{
         ExplicitDefaults, FullConfig, TextType,
         choices::{Choice, ChoiceOption, describe_missing},
     },
+    json::is_json_string,
     socketio::namespaces::ServedNamespaces,
 };
 
@@ -217,7 +218,7 @@ fn has_other_text(state: &State) -> bool {
     };
     let rooms = state.namespaces_after(None).flat_map(rooms_of).take(CHECKED_ROOMS_MAX);
     let mut newest = rooms.filter_map(|(ns, room)| state.last_message_at(&ns, &room, state.position()));
-    newest.any(|entry| entry.what.message().is_some_and(|message| !message.text.starts_with('"')))
+    newest.any(|entry| entry.what.message().is_some_and(|message| !is_json_string(message.text)))
 }
 
 /// Records the values that the node serves with. A failure only means that the next start checks again.

@@ -3,7 +3,7 @@
 use super::{payload::IncomingMessage, refusal::ChatRefusal};
 use crate::{
     config::TextType,
-    json::{JSON_TOO_DEEP_MESSAGE, is_nested_too_deep, minify_json},
+    json::{JSON_TOO_DEEP_MESSAGE, is_json_string, is_nested_too_deep, minify_json},
 };
 
 #[derive(Clone, Copy)]
@@ -32,7 +32,7 @@ impl MessageRules {
     }
 
     pub fn check_text_type(self, json: &str) -> Result<(), ChatRefusal> {
-        if self.text_type == TextType::Any || json.starts_with('"') {
+        if self.text_type == TextType::Any || is_json_string(json) {
             return Ok(());
         }
         Err(ChatRefusal::invalid_request(

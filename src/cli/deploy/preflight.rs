@@ -15,6 +15,7 @@ use crate::{
         chat::listing::percent_encode,
     },
     config::choices::describe_missing,
+    json::is_json_string,
     node::{
         defaults_check::{CHECKED_ROOMS_MAX, FORMER_NAMESPACES, NarrowDefault, had_open_defaults},
         upgrade::FullNodePlan,
@@ -144,7 +145,7 @@ async fn has_other_text(admin: &AdminClient) -> Result<bool, CliError> {
     struct Message {
         text: Option<Box<RawValue>>,
     }
-    let is_other = |message: &Message| message.text.as_ref().is_none_or(|text| !text.get().starts_with('"'));
+    let is_other = |message: &Message| message.text.as_ref().is_none_or(|text| !is_json_string(text.get()));
     // A room may have been deleted since it was listed.
     let pages = stream::iter(newest_message_paths(admin).await?)
         .map(async |path| admin.get_json_if_found::<Page>(&path).await)

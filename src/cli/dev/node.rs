@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{CliError, http_request::fetch_http_response, print_stdout};
+use crate::cli::{CliError, USAGE_EXIT_CODE, http_request::fetch_http_response, print_stdout};
 
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const DEV_NODES_READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,7 +32,6 @@ const DEV_NODE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 const CRASH_RESTART_DELAY: Duration = Duration::from_secs(2);
 /// An exit within this time after the start counts as a crash, rather than a requested restart.
 const CRASH_UPTIME_THRESHOLD: Duration = Duration::from_millis(500);
-const REFUSAL_EXIT_CODE: i32 = 2;
 
 #[derive(Clone)]
 pub struct DevNode {
@@ -99,7 +98,7 @@ impl DevNode {
                 CRASH_RESTART_DELAY.as_secs()
             ));
             let log = read_log_tail(&self.log_path()).unwrap_or_default();
-            let is_refusal = matches!(&ended, Ok(status) if status.code() == Some(REFUSAL_EXIT_CODE));
+            let is_refusal = matches!(&ended, Ok(status) if status.code() == Some(USAGE_EXIT_CODE.into()));
             if is_refusal && let Some((_, error)) = format!("\n{log}").rsplit_once("\nmoim: ") {
                 let previous = self.refusal.lock().replace(error.to_owned());
                 if previous.as_deref() != Some(error) {

@@ -73,8 +73,8 @@ fn show_settings(settings: SettingsArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns `rights.rooms = []`, and every other default as a commented-out line. Keys are dotted, as in the manual, because a table header would
-/// capture any line pasted below it.
+/// Returns `rights.rooms = []`, and every other default as a commented-out line. Keys are dotted, as in the manual,
+/// because a table header would capture any line pasted below it.
 fn default_config_toml() -> String {
     let mut text = String::from(
         "# moim's settings. The comments show the defaults. Flags and MOIM_ variables override this file.\n\

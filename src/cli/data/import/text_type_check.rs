@@ -4,7 +4,10 @@ use moim_raft::{level, state::RoomName};
 use serde_json::json;
 
 use super::{dry_run::check_text_on_node, record::Record, report_with_outcome, sender::all_nodes_support};
-use crate::cli::{CliError, admin_client::AdminClient};
+use crate::{
+    cli::{CliError, admin_client::AdminClient},
+    json::is_json_string,
+};
 
 #[derive(Default)]
 pub struct TextTypeCheck {
@@ -14,7 +17,7 @@ pub struct TextTypeCheck {
 
 impl TextTypeCheck {
     pub fn add(&mut self, record: &Record) {
-        if self.first.is_none() && !record.text.starts_with('"') {
+        if self.first.is_none() && !is_json_string(&record.text) {
             self.first = Some((record.room.clone(), record.line));
         }
     }

@@ -23,6 +23,7 @@ use crate::{
         print_error,
         terminal::{output::sanitize_for_terminal, progress::Progress},
     },
+    json::is_json_string,
 };
 
 pub struct CheckedExport {
@@ -31,8 +32,8 @@ pub struct CheckedExport {
     pub survey: Survey,
     pub rooms: RoomIndex,
     pub lines: Spool,
-    /// What the cluster checks in advance: each room's first line, each namespace's first per-user record, and the
-    /// first message that needs `text-type = "any"`.
+    /// The lines that the cluster checks before the import starts, so that a refusal leaves nothing behind: each room's
+    /// first line, each namespace's first per-user record, and the first message that needs `text-type = "any"`.
     pub outline: Spool,
 }
 
@@ -67,7 +68,7 @@ impl CheckedExport {
                 }
                 ExportRecord::Room { .. } => true,
                 ExportRecord::InRoom { item: RoomItem::Message(message), .. } if !needs_any_text => {
-                    needs_any_text = !message.text.starts_with('"') && !header.withholds_text_of(message);
+                    needs_any_text = !is_json_string(&message.text) && !header.withholds_text_of(message);
                     needs_any_text
                 }
                 ExportRecord::InRoom { .. } | ExportRecord::Ban { .. } => false,
