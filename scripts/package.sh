@@ -40,7 +40,7 @@ install -D -m 644 "$files/debian/sysusers.conf" "$tree/usr/lib/sysusers.d/moim.c
 install -D -m 644 LICENSE-MIT "$tree/usr/share/doc/moim/copyright"
 [ $# -lt 2 ] || install -m 644 "$2"/* "$tree/usr/share/doc/moim/"
 # A node that was only installed and started serves its own machine alone. The file is the same in each version, because dpkg asks
-# about each change of a file that its owner has edited. So a first installation gets history.grace = "1d" from postinst.
+# about each change of a file that its owner has edited.
 cat >"$tree/etc/moim/moim.toml" <<'SETTINGS'
 # This node serves its own machine alone and believes each client who it is. For others, change client and auth.
 # "moim config init" shows all settings with their defaults.

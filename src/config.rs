@@ -204,12 +204,12 @@ impl Drain {
     }
 }
 
-/// Limits on each room's stored messages. The oldest are removed first.
+/// Limits on each room's stored messages. The oldest are removed first. Each defaults to its type's maximum, which
+/// means no limit.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
     pub size: usize,
     pub ttl: Duration,
-    /// Read it through [`Config::history_bytes`], which derives it from `size` unless it was set.
     pub bytes: usize,
 }
 

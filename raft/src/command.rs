@@ -6,6 +6,7 @@
 
 pub(crate) mod availability;
 mod cluster_event;
+mod deletion_kind;
 mod disk_use;
 mod effect;
 mod emit;
@@ -40,13 +41,14 @@ pub use self::import_ids::{ImportId, ImportIdBackfill, RoomImportWithIds, Source
 pub(crate) use self::limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall};
 pub use self::{
     cluster_event::{CHAT_EVENT_TYPES, ClusterEvent, ClusterEventKind, cluster_event_types},
+    deletion_kind::DeletionKind,
     effect::{AttachedSession, Effect, UnseatReason},
     emit::{Emit, EmitRecipients, EmitTargets},
     identifiers::{
         MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, bytes_to_url_safe_chars, normalize_name,
     },
     import::{ImportOutcome, ImportRefusal, ImportedMessage, RoomImport},
-    limits::{ExplicitLimits, Limit, Limits},
+    limits::{ExplicitLimits, Limit, Limits, NO_LIMIT},
     message_change::{EMOJI_BYTES_MAX, MessageChange, MessageEdit, Reaction, ReactionFilter, Reactions, ReadMark},
     reply::{Refusal, Reply},
     room_entry::{DirectMessage, EntryHead, MessageContent, RoomEntry, RoomEntryBody},

@@ -92,7 +92,7 @@
 //! - the limits, the cluster's and each node's grace period, and the [`crate::command::PendingFall`];
 //! - each node's [`crate::command::Availability`], the drain token, the last [`crate::state::Deploy`] and its end flag;
 //! - the positions of the last trim in any emptied room, the last room deletion, and the last unlogged leave;
-//! - the last compaction request, and the first deletion since;
+//! - the last compaction request, and the first deletion of each [`crate::command::DeletionKind`] since;
 //! - the size of all broadcasts, the totals of rooms and users, the backfill of the user namespaces, and the
 //!   [`crate::state::Outbox`].
 

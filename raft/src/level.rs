@@ -227,6 +227,13 @@ features! {
     STORED_EMITS = 22;
     /// With open authentication and no `origins` setting, only the nodes' own and loopback origins may connect.
     LOOPBACK_ORIGINS = 22;
+
+    /// Old messages keep their reactions' users, however many reactions the room has.
+    KEPT_REACTORS = 23;
+    /// Member events expire even in a room that keeps its messages.
+    MEMBER_EVENT_EXPIRY = 23;
+    /// The state records operators' erasures apart from edits, authors' deletions and trims.
+    SEPARATE_ERASURES = 23;
 }
 
 /// An inclusive range of levels.

@@ -323,8 +323,10 @@ impl State {
         // Most commands have at most two effects. `Vec`'s default of four would be apply's largest allocation.
         let mut effects = Vec::with_capacity(2);
         let reply = self.dispatch_command(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
-        if command.deletes_content() && !matches!(reply, Reply::Refused(_)) {
-            self.record_uncompacted_deletion();
+        if let Some(kind) = command.deletion_kind()
+            && !matches!(reply, Reply::Refused(_))
+        {
+            self.record_uncompacted(kind);
             self.record_deletion_in_outbox();
         }
         AppliedCommand { position: self.position, at: self.time(), reply, effects }

@@ -43,8 +43,6 @@ x-settings: &settings
   MOIM_TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
   # This is enough to move 15,000 clients without haste.
   MOIM_DRAIN_DEADLINE: 90s
-  # A lower history limit deletes messages only after this time, so that you can correct a typo.
-  MOIM_HISTORY_GRACE: 1d
 
 # The nodes mount the whole folder. Compose's own "secrets" mount single files, which keep their old content when you replace or delete
 # them, so a revoked token would stay valid.

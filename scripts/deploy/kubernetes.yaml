@@ -126,8 +126,6 @@ spec:
             - --admin-tokens-file=/etc/moim/operators
             # This is enough to move 15,000 clients without haste.
             - --drain-deadline=90s
-            # A lower history limit deletes messages only after this time, so that you can correct a typo.
-            - --history-grace=1d
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

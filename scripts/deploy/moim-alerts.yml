@@ -99,7 +99,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: moim clients are reconnecting too late to recover
-          description: They get a new session and must reload the history. Raise history.size and replay.limit to avoid this.
+          description: They get a new session and must reload the history. Raise replay.limit and any history limit to avoid this.
       - alert: MoimHistoryLimitFalls
         expr: max by (job, setting) (moim_history_limit_fall_timestamp_seconds) > 0
         labels: { severity: critical }

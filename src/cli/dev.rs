@@ -113,7 +113,7 @@ impl DevClusterCommand {
             .prefix(registry::DEV_DIRECTORY_PREFIX)
             .tempdir()
             .map_err(|error| CliError::failed(format!("cannot create a temporary directory: {error}; see TMPDIR")))?;
-        let cluster = DevCluster::new(self.plan_nodes(&config, temp_dir.path())?, generation)?;
+        let cluster = DevCluster::new(self.plan_nodes(temp_dir.path())?, generation)?;
         let mut worker = match &self.worker {
             Some(path) => tokio::select! {
                 worker = DevWorker::prepare(path, self.deploy, cluster.clone()) => Some(worker?),
@@ -175,7 +175,7 @@ impl DevClusterCommand {
         Ok(config)
     }
 
-    fn plan_nodes(&self, config: &FullConfig, directory: &Path) -> Result<NodePlan, CliError> {
+    fn plan_nodes(&self, directory: &Path) -> Result<NodePlan, CliError> {
         let mut shared_flags = vec![OsString::from(self.mode().flag())];
         if let Some(file) = &self.config {
             shared_flags.extend(["--config".into(), file.into()]);
@@ -190,7 +190,6 @@ impl DevClusterCommand {
             directory: directory.to_path_buf(),
             data: self.data.as_deref().unwrap_or(directory).to_path_buf(),
             shared_flags,
-            has_history_grace: !config.history_grace.is_zero(),
         })
     }
 }

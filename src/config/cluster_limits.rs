@@ -1,10 +1,12 @@
-//! Settings that limit the replicated state. The whole cluster shares one value for each, so it matters whether a node
-//! set it explicitly: an unset setting keeps the cluster's value.
+//! Settings that limit the replicated state. The whole cluster shares one value for each.
+//!
+//! A node always asks for its `history` settings, even for their defaults, which delete nothing. For the other limits,
+//! it matters whether the node set them explicitly: an unset one keeps the cluster's value.
 
 use std::time::Duration;
 
 use moim_raft::{
-    command::{ExplicitLimits, Limit, Limits},
+    command::{ExplicitLimits, Limit, Limits, NO_LIMIT},
     internal::{LimitKey, LimitSchedule, LimitSettings},
 };
 
@@ -41,7 +43,6 @@ pub(crate) fn limit_keys() -> impl Iterator<Item = (&'static str, LimitKey)> {
 pub struct ExplicitDefaults {
     /// The cluster limits that were given their default value.
     limits: Vec<Limit>,
-    is_grace_given: bool,
     /// True if `origins` was given, with any value.
     pub(crate) has_origins: bool,
     /// The settings that no source gave. Empty if the sources are not known, as after a rollback.
@@ -55,7 +56,6 @@ impl ExplicitDefaults {
         let given = cluster_limits().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
         Self {
             limits: given.map(|(_, limit)| limit).collect(),
-            is_grace_given: is_given(GRACE_SETTING),
             has_origins: is_given("origins"),
             unset: FULL_KEYS.iter().map(|key| key.name).filter(|name| !is_given(name)).collect(),
             has_preset_rooms: false,
@@ -64,22 +64,16 @@ impl ExplicitDefaults {
 }
 
 impl Config {
-    /// Message bytes kept per room in a new cluster: `history.bytes` if set, or else 4 MiB per 1000 of `history.size`.
-    pub fn history_bytes(&self, defaults: &ExplicitDefaults) -> usize {
-        if self.explicit_limits(defaults).contains_key(&Limit::HistoryBytes) {
-            self.history.bytes
-        } else {
-            Limits::history_bytes_for(self.history.size as u64).try_into().unwrap_or(usize::MAX)
-        }
-    }
-
     /// The limits for a new cluster that this node forms.
-    pub(crate) fn initial_limits(&self, defaults: &ExplicitDefaults) -> Limits {
-        Limits { history_bytes: self.history_bytes(defaults) as u64, ..Limits::from_fn(|limit| self.limit(limit)) }
+    pub(crate) fn initial_limits(&self) -> Limits {
+        Limits::from_fn(|limit| self.limit(limit))
     }
 
+    /// The limits that this node asks for.
     pub(crate) fn explicit_limits(&self, defaults: &ExplicitDefaults) -> ExplicitLimits {
-        let is_explicit = |limit: &Limit| !self.has_default(*limit) || defaults.limits.contains(limit);
+        let is_explicit = |limit: &Limit| {
+            LimitKey::Limit(*limit).is_history() || !self.has_default(*limit) || defaults.limits.contains(limit)
+        };
         let limits = cluster_limits().map(|(_, limit)| limit);
         limits.filter(is_explicit).map(|limit| (limit, self.limit(limit))).collect()
     }
@@ -103,19 +97,15 @@ impl Config {
 }
 
 impl FullConfig {
-    /// The limits and grace period that are explicitly set on this node.
+    /// The limits and the grace period that this node asks for.
     pub(crate) fn limit_settings(&self, defaults: &ExplicitDefaults) -> LimitSettings {
-        let is_grace_explicit = defaults.is_grace_given || !self.history_grace.is_zero();
-        LimitSettings {
-            limits: self.explicit_limits(defaults),
-            grace_ms: is_grace_explicit.then(|| millis(self.history_grace)),
-        }
+        LimitSettings { limits: self.explicit_limits(defaults), grace_ms: Some(millis(self.history_grace)) }
     }
 
     /// Describes each setting that differs from the cluster's value, unless that value is about to be lowered.
     pub(crate) fn limit_differences(&self, defaults: &ExplicitDefaults, cluster: &LimitSchedule) -> Vec<String> {
         let explicit = self.limit_settings(defaults);
-        let unset = unset_values(cluster);
+        let unset = LimitSchedule::default();
         let difference = |(name, key)| {
             let node_value = explicit.get(key);
             let cluster_value = cluster.get(key);
@@ -129,14 +119,8 @@ impl FullConfig {
     }
 }
 
-/// The values that an operator would expect for unset settings: the defaults, with `history.bytes` derived.
-pub(super) fn unset_values(cluster: &LimitSchedule) -> LimitSchedule {
-    let history_bytes = Limits::history_bytes_for(cluster.limits.history_size);
-    LimitSchedule { limits: Limits { history_bytes, ..Limits::default() }, ..LimitSchedule::default() }
-}
-
 fn millis(time: Duration) -> u64 {
-    time.as_millis().try_into().unwrap_or(u64::MAX)
+    time.as_millis().try_into().unwrap_or(NO_LIMIT)
 }
 
 pub(super) fn show_value(key: LimitKey, number: u64) -> String {
@@ -149,6 +133,7 @@ pub(super) fn show_value(key: LimitKey, number: u64) -> String {
 /// Formats a limit in its setting's syntax.
 pub(crate) fn show_limit(limit: Limit, number: u64) -> String {
     match limit {
+        _ if number == NO_LIMIT => value::NO_LIMIT.to_owned(),
         Limit::HistoryTtl | Limit::MidWindow => value::duration::show(&Duration::from_millis(number)),
         Limit::HistoryBytes => value::bytes::show(&number.try_into().unwrap_or(usize::MAX)),
         _ => number.to_string(),
@@ -167,24 +152,35 @@ mod tests {
         (settings.finish().unwrap(), defaults)
     }
 
+    const NO_HISTORY_LIMITS: [(Limit, u64); 3] =
+        [(Limit::HistorySize, NO_LIMIT), (Limit::HistoryTtl, NO_LIMIT), (Limit::HistoryBytes, NO_LIMIT)];
+
     #[test]
-    fn a_default_is_explicit_only_if_it_was_written() {
-        for (name, limit) in cluster_limits() {
+    fn node_without_settings_asks_for_no_history_limit_and_a_day_of_grace() {
+        let settings = FullConfig::default().limit_settings(&ExplicitDefaults::default());
+        assert_eq!(settings, LimitSettings { limits: NO_HISTORY_LIMITS.into(), grace_ms: Some(86_400_000) });
+
+        let (config, defaults) =
+            from_variables(&[("history.size", "none"), ("history.ttl", "None"), ("history.bytes", " none")]);
+        assert_eq!(config.explicit_limits(&defaults), settings.limits);
+    }
+
+    #[test]
+    fn another_default_is_explicit_only_if_it_was_written() {
+        for (name, limit) in cluster_limits().filter(|(_, limit)| !LimitKey::Limit(*limit).is_history()) {
             let [empty, written] = ["", keys::find(name).unwrap().default].map(|text| {
                 let (config, defaults) = from_variables(&[(name, text)]);
-                config.explicit_limits(&defaults)
+                config.explicit_limits(&defaults).get(&limit).copied()
             });
-            assert_eq!(empty, ExplicitLimits::from([]), "{name}");
-            assert_eq!(written, ExplicitLimits::from([(limit, Limits::default().get(limit))]), "{name}");
+            assert_eq!([empty, written], [None, Some(Limits::default().get(limit))], "{name}");
         }
     }
 
     #[test]
     fn a_field_that_an_application_changes_is_explicit() {
         let mut config = Config::default();
-        config.history.size = 100_000;
-        assert_eq!(config.explicit_limits(&Default::default()), [(Limit::HistorySize, 100_000)].into());
-        assert_eq!(config.initial_limits(&Default::default()).history_bytes, 400 << 20);
+        config.limits.rooms_per_user = 5;
+        assert_eq!(config.explicit_limits(&Default::default()).get(&Limit::RoomsPerUser), Some(&5));
     }
 
     #[test]
@@ -192,7 +188,7 @@ mod tests {
         let (config, defaults) = from_variables(&[("history.size", "5000"), ("history.ttl", "7d")]);
         let config = FullConfig::from(config);
         let schedule = |limits, grace_ms| LimitSchedule { limits, grace_ms, pending: None };
-        let same = schedule(config.initial_limits(&defaults), 0);
+        let same = schedule(config.initial_limits(), 86_400_000);
         assert_eq!(config.limit_differences(&defaults, &same), Vec::<String>::new());
 
         let other_limits = Limits { history_ttl_ms: 60_000, history_bytes: 1 << 20, ..Limits::from_fn(|_| 10) };
@@ -205,15 +201,17 @@ mod tests {
             [
                 "history.size is 5000 here and 10 there",
                 "history.ttl is 7d here and 1m there",
-                "history.bytes is not set here and 1MiB there"
+                "history.bytes is none here and 1MiB there"
             ]
         );
     }
 
     #[test]
     fn limits_that_contradict_each_other_cause_warnings() {
-        let warnings = |(config, defaults): (Config, _)| config.warnings_with(&defaults);
-        assert_eq!(warnings(from_variables(&[("history.size", "100000")])), Vec::<String>::new());
+        let warnings = |(config, _): (Config, ExplicitDefaults)| config.warnings();
+        for only_limit in [("history.size", "100000"), ("history.bytes", "4MiB")] {
+            assert_eq!(warnings(from_variables(&[only_limit])), Vec::<String>::new());
+        }
         for pair in [
             [("history.size", "100000"), ("history.bytes", "4MiB")],
             [("history.ttl", "1h"), ("session.ttl", "2h")],

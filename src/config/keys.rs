@@ -72,7 +72,7 @@ impl<C> Key<C> {
     /// The line in a settings file that means the same as a flag with this `value`.
     pub(crate) fn toml_line(&self, value: &str) -> String {
         let quoted = |text: &str| toml::Value::from(text).to_string();
-        let is_number = self.kind == "N" && !value.is_empty();
+        let is_number = self.kind == "N" && value.parse::<usize>().is_ok();
         let value = if self.many {
             let items: Vec<_> = value.split(',').filter(|item| !item.is_empty()).map(quoted).collect();
             format!("[{}]", items.join(", "))
@@ -274,16 +274,16 @@ keys! { in_config {
     "node.isolation" = "10s", node.isolation as duration "TIME", Stay, NoRule: "Time until a node without a leader disconnects its clients";
     "node.replace-after" = "10m", node.replace_after as duration "TIME", Stay, NoRule: "Time until an empty node may replace a dead one of the same name, and until a silent learner is forgotten";
 } only_in_full_config {
-    "node.take-votes" = "false", take_votes as switch "true|false", Stay, NoRule + SetByDev: "Take the vote of a voter that stops or fails, so that machines can be replaced; requires join and history.grace";
+    "node.take-votes" = "false", take_votes as switch "true|false", Stay, NoRule + SetByDev: "Take the vote of a voter that stops or fails, so that machines can be replaced; requires join";
 } in_config {
     "drain.delay" = "1s", drain.delay as duration "TIME", Stay, NoRule: "Time for the load balancer to notice a drain before clients move; extended while it polls /readyz every 2s or less";
     "drain.window" = "10s", drain.window as duration "TIME", Stay, NoRule: "Minimum time over which clients are moved; extended while other nodes have a connection backlog";
     "drain.deadline" = "30s", drain.deadline as duration "TIME", Stay, NoRule: "Maximum time from SIGTERM to exit";
-    "history.size" = "1000", history.size as count "N", Stay, NoRule + ClusterLimit(HistorySize): "Messages kept per room";
-    "history.ttl" = "7d", history.ttl as duration "TIME", Stay, NoRule + ClusterLimit(HistoryTtl): "How long messages are kept";
-    "history.bytes" = "4MiB", history.bytes as bytes "SIZE", Stay, NoRule + ClusterLimit(HistoryBytes): "Message bytes kept per room; if unset, the default applies per 1000 of history.size";
+    "history.size" = "none", history.size as count_limit "N", Stay, NoRule + ClusterLimit(HistorySize): "Messages kept per room, or none for no limit";
+    "history.ttl" = "none", history.ttl as duration_limit "TIME", Stay, NoRule + ClusterLimit(HistoryTtl): "How long messages are kept, or none for no limit";
+    "history.bytes" = "none", history.bytes as bytes_limit "SIZE", Stay, NoRule + ClusterLimit(HistoryBytes): "Message bytes kept per room, or none for no limit";
 } only_in_full_config {
-    "history.grace" = "0s", history_grace as duration "TIME", Stay, NoRule: "Delay before a lower history limit takes effect, so that you can correct a mistake; 1d is recommended";
+    "history.grace" = "1d", history_grace as duration "TIME", Stay, NoRule: "Delay before a lower history limit takes effect, so that you can correct a mistake";
 } in_config {
     "replay.limit" = "10000", replay.limit as count "N", Stay, NoRule: "Maximum entries replayed to a recovering client";
     "replay.bytes" = "8MiB", replay.bytes as bytes "SIZE", Stay, NoRule: "Maximum bytes replayed to a recovering client";

@@ -1,7 +1,10 @@
-//! Describes a *fall*, a lowering of the cluster's history limits, which takes effect only after `history.grace`.
-//! Deploy plans, the status and the log all share this wording.
+//! Describes a *fall*, a lowering of the cluster's history limits, which takes effect only after `history.grace`, and
+//! the end of a limit. Deploy plans, the status and the log all share this wording.
 
-use moim_raft::internal::{LimitKey, LimitSchedule};
+use moim_raft::{
+    command::NO_LIMIT,
+    internal::{LimitKey, LimitSchedule},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,8 +27,7 @@ pub struct LimitFalls(Vec<LimitFall>);
 impl LimitFalls {
     /// Returns the limits that are lower in `after`, or `None` if there are none.
     pub fn between(before: &LimitSchedule, after: &LimitSchedule) -> Option<Self> {
-        let lower =
-            limit_keys().filter(|(_, key)| LimitKey::DELAYED.contains(key) && after.get(*key) < before.get(*key));
+        let lower = limit_keys().filter(|(_, key)| key.is_history() && after.get(*key) < before.get(*key));
         let fall = |(name, key): (&str, _)| LimitFall {
             setting: name.to_owned(),
             from: show_value(key, before.get(key)),
@@ -76,6 +78,22 @@ impl LimitFalls {
             self.warning(&format!("in {}", show_remaining(remaining_ms)))
         )
     }
+}
+
+/// Warns about the history limits that apply `before` but not `after`, because an operator may rely on deletion.
+pub fn ended_limits_warning(before: &LimitSchedule, after: &LimitSchedule) -> Option<String> {
+    let has_ended = |key: LimitKey| key.is_history() && before.get(key) != NO_LIMIT && after.get(key) == NO_LIMIT;
+    let ended = limit_keys().filter(|(_, key)| has_ended(*key));
+    let limits: Vec<_> = ended.map(|(name, key)| format!("{name} ({})", show_value(key, before.get(key)))).collect();
+    let (subject, pronoun) = match limits.len() {
+        0 => return None,
+        1 => ("this limit ends", "it"),
+        _ => ("these limits end", "them"),
+    };
+    Some(format!(
+        "{subject}, so rooms keep more messages and the data grows: {}. If you rely on deletion, set {pronoun} on every node",
+        limits.join(", ")
+    ))
 }
 
 /// Formats a duration in at most two units, rounded down.

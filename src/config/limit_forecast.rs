@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ExplicitDefaults, FullConfig,
-    cluster_limits::{limit_keys, show_value, unset_values},
+    cluster_limits::{limit_keys, show_value},
     comparison::SettingChange,
-    limit_falls::LimitFalls,
+    limit_falls::{LimitFalls, ended_limits_warning},
     open_connections::OpenConnections,
 };
 
@@ -84,7 +84,9 @@ impl LimitPlan {
         let written = changes.iter().filter_map(|change| Some((change.setting.clone(), change.to.clone()?))).collect();
         let config = FullConfig::read_known(&written);
         let next = config.limit_settings(&ExplicitDefaults::of(&config, |name| written.contains_key(name)));
-        Self { in_force: NamedLimits::of(in_force), next: NamedLimits::of(&next), ..Self::default() }
+        let mut next = NamedLimits::of(&next);
+        next.0.retain(|name, _| written.contains_key(name));
+        Self { in_force: NamedLimits::of(in_force), next, ..Self::default() }
     }
 
     fn is_from_older_version(&self) -> bool {
@@ -155,9 +157,11 @@ pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
         warnings.push(falls.pending_warning(deadline.saturating_sub(now_ms)));
     }
     for (id, plan) in plans {
-        let node_warnings =
-            possible_fall_warning(&after_grace, plan).into_iter().chain(removal_warnings(&after_grace, id, plan));
-        for warning in node_warnings {
+        // One voter is enough to end a limit.
+        let ended = ended_limits_warning(&plan.current_schedule(), &plan.schedule_if_all_agree());
+        let ended = ended.map(|warning| format!("with this deploy, {warning}"));
+        let possible_fall = possible_fall_warning(&after_grace, plan);
+        for warning in ended.into_iter().chain(possible_fall).chain(removal_warnings(&after_grace, id, plan)) {
             if !warnings.contains(&warning) {
                 warnings.push(warning);
             }
@@ -166,14 +170,14 @@ pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
     warnings
 }
 
-/// Warns about each limit that node `id` no longer sets, because removing a setting does not restore its default.
+/// Warns about each limit that node `id` no longer sets, and that keeps its value instead of returning to the default.
 fn removal_warnings(after_grace: &LimitSchedule, id: &str, plan: &LimitPlan) -> Vec<String> {
-    let defaults = unset_values(after_grace);
+    let defaults = LimitSchedule::default();
     let currently_requested = plan.voters.get(id).and_then(Option::as_ref);
     let warning = |(name, key): (&str, _)| {
         let next = plan.next.get(name);
         // An older version reports a removed setting as its default.
-        if plan.is_from_older_version() && next == Some(LimitSchedule::default().get(key)) {
+        if plan.is_from_older_version() && next == Some(defaults.get(key)) {
             return Some(format!("if {name} was only removed, the cluster keeps its current value"));
         }
         let is_removed = next.is_none() && currently_requested.is_some_and(|limits| limits.get(name).is_some());
@@ -186,7 +190,7 @@ fn removal_warnings(after_grace: &LimitSchedule, id: &str, plan: &LimitPlan) -> 
             show_value(key, defaults.get(key))
         ))
     };
-    limit_keys().filter_map(warning).collect()
+    limit_keys().filter(|(_, key)| !key.is_history()).filter_map(warning).collect()
 }
 
 /// Warns about lower values in a plan that the other voters have not agreed to yet.

@@ -2,7 +2,7 @@
 
 use moim_raft::propose::TEXT_BYTES_MAX;
 
-use super::{Auth, Config, ExplicitDefaults, FullConfig, Problem, backend_urls, keys::KEYS, value};
+use super::{Auth, Config, FullConfig, Problem, backend_urls, keys::KEYS, value};
 use crate::{client, protocol::reserved_names, socketio::namespaces::ServedNamespaces};
 
 /// The size of a message with a few sentences and fields. If `history.bytes` allows less per message, a room may never
@@ -12,12 +12,7 @@ const ORDINARY_MESSAGE_BYTES: usize = 1 << 10;
 impl Config {
     /// Returns warnings about settings that are allowed but rarely intended.
     pub fn warnings(&self) -> Vec<String> {
-        self.warnings_with(&ExplicitDefaults::default())
-    }
-
-    /// Like [`Config::warnings`], taking into account settings that were explicitly set to their default.
-    pub fn warnings_with(&self, defaults: &ExplicitDefaults) -> Vec<String> {
-        let mut warnings = self.contradicting_limits(self.history_bytes(defaults));
+        let mut warnings = self.contradicting_limits();
         if let Some(all) = self.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
             warnings.push(format!(
                 "trusted-proxies = {all} lets every client spoof its address: list only your load balancers"
@@ -47,16 +42,17 @@ impl Config {
     }
 
     /// Warns about limits that cannot be reached because another applies first.
-    fn contradicting_limits(&self, history_bytes: usize) -> Vec<String> {
+    fn contradicting_limits(&self) -> Vec<String> {
         let bytes = value::bytes::show;
         let time = value::duration::show;
         let mut warnings = Vec::new();
-        let capacity = history_bytes / ORDINARY_MESSAGE_BYTES;
-        if capacity < self.history.size {
+        let capacity = self.history.bytes / ORDINARY_MESSAGE_BYTES;
+        let has_both_limits = self.history.size != usize::MAX && self.history.bytes != usize::MAX;
+        if has_both_limits && capacity < self.history.size {
             warnings.push(format!(
                 "history.bytes ({}) holds {capacity} messages of {}, so a room may lose messages long before history.size \
                  ({}): raise history.bytes, or lower history.size",
-                bytes(&history_bytes), bytes(&ORDINARY_MESSAGE_BYTES), self.history.size
+                bytes(&self.history.bytes), bytes(&ORDINARY_MESSAGE_BYTES), self.history.size
             ));
         }
         if self.history.ttl < self.session.ttl {
@@ -223,15 +219,16 @@ impl Config {
         ] {
             ensure(count > 0, format!("{name} must be 1 or more, or nobody could connect"))?;
         }
-        for (name, is_zero) in [
-            ("history.size", self.history.size == 0),
-            ("history.ttl", self.history.ttl.is_zero()),
-            ("limits.text", self.limits.text == 0),
-            ("limits.rooms-per-user", self.limits.rooms_per_user == 0),
+        for (name, is_zero, instead) in [
+            ("history.size", self.history.size == 0, "\"none\""),
+            ("history.ttl", self.history.ttl.is_zero(), "\"none\""),
+            ("history.bytes", self.history.bytes == 0, "\"none\""),
+            ("limits.text", self.limits.text == 0, "a large number"),
+            ("limits.rooms-per-user", self.limits.rooms_per_user == 0, "a large number"),
         ] {
             ensure(
                 !is_zero,
-                format!("{name} = 0 does not mean \"no limit\": nothing would be kept or accepted; use a large number"),
+                format!("{name} = 0 does not mean \"no limit\": nothing would be kept or accepted; use {instead}"),
             )?;
         }
         Ok(())
@@ -344,12 +341,6 @@ impl FullConfig {
             self.expect.is_none(),
             "node.take-votes cannot be combined with --expect, because new machines could form a second, empty \
              cluster: remove --expect. Only the nodes that form the cluster need it, at their first start"
-                .into(),
-        )?;
-        ensure(
-            !self.history_grace.is_zero(),
-            "node.take-votes needs history.grace, or a mistyped history limit would delete messages as soon as the new \
-             nodes have all votes: set it to 1d"
                 .into(),
         )
     }

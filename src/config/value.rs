@@ -100,6 +100,30 @@ pub mod count {
     }
 }
 
+/// Defines the format of a limit: a value in another format, or `none`, which stands for the type's maximum.
+macro_rules! limit_format {
+    ($name:ident, $format:ident, $type:ty) => {
+        pub mod $name {
+            pub fn parse(text: &str) -> Result<$type, String> {
+                if text.trim().eq_ignore_ascii_case(super::NO_LIMIT) {
+                    return Ok(<$type>::MAX);
+                }
+                super::$format::parse(text).map_err(|why| format!("{why}. For no limit, write \"{}\"", super::NO_LIMIT))
+            }
+
+            pub fn show(value: &$type) -> String {
+                if *value == <$type>::MAX { super::NO_LIMIT.to_owned() } else { super::$format::show(value) }
+            }
+        }
+    };
+}
+
+pub(super) const NO_LIMIT: &str = "none";
+
+limit_format!(count_limit, count, usize);
+limit_format!(duration_limit, duration, std::time::Duration);
+limit_format!(bytes_limit, bytes, usize);
+
 pub mod switch {
     pub fn parse(text: &str) -> Result<bool, String> {
         text.parse().map_err(|_| format!("\"{text}\" is neither true nor false"))

@@ -1,23 +1,25 @@
 //! Describes the privacy effects of the settings, for `moim config check`: who can read what, and for how long.
 
+use std::time::Duration;
+
 use crate::{
     auth::Authenticator,
     auth::rights::USER_PATTERN_PREFIX,
-    config::{Ability, Auth, ExplicitDefaults, FullConfig, value},
+    config::{Ability, Auth, ExplicitDefaults, FullConfig, History, value},
 };
 
 const EVERY_ROOM: &str = "EVERY room";
 const ADDED_ROOMS: &str = "the rooms to which your backend adds its user";
 
 /// Returns one line per topic, such as users or rooms. Each begins with its topic and names the relevant settings.
-pub fn config_summary(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<String> {
+pub fn config_summary(config: &FullConfig) -> Vec<String> {
     let mut lines = Vec::new();
     // Without `auth`, the node has no chat.
     if let Some(auth) = config.auth {
         lines.extend([describe_users(config, auth), describe_namespaces(config, auth), describe_rooms(config, auth)]);
         lines.extend(describe_read_only_rooms(config, auth));
         lines.push(describe_abilities(config, auth));
-        lines.push(describe_history(config, defaults));
+        lines.push(describe_history(&config.history));
     }
     if !config.workers.namespaces.is_empty() {
         let namespaces = config.workers.namespaces.join(", ");
@@ -105,19 +107,26 @@ fn describe_abilities(config: &FullConfig, auth: Auth) -> String {
 
 /// Warnings about settings and key files that are allowed, but rarely intended.
 pub fn config_warnings(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<String> {
-    let mut warnings = config.warnings_with(defaults);
+    let mut warnings = config.warnings();
     warnings.extend(Authenticator::open(config).iter().flat_map(Authenticator::key_file_warnings));
     warnings.extend(super::defaults_check::pending_notices(config, defaults));
     warnings
 }
 
-fn describe_history(config: &FullConfig, defaults: &ExplicitDefaults) -> String {
-    let size = config.history.size;
-    let ttl = value::duration::show(&config.history.ttl);
-    let bytes = value::bytes::show(&config.history_bytes(defaults));
+fn describe_history(History { size, ttl, bytes }: &History) -> String {
+    let limits = [
+        (*ttl != Duration::MAX).then(|| format!("they are older than {}", value::duration::show(ttl))),
+        (*size != usize::MAX).then(|| format!("their room has more than {size} messages")),
+        (*bytes != usize::MAX).then(|| format!("their room has more than {}", value::bytes::show(bytes))),
+    ];
+    let limits: Vec<_> = limits.into_iter().flatten().collect();
+    if limits.is_empty() {
+        return "Messages: kept until someone deletes them (history).".to_owned();
+    }
     format!(
-        "Messages: deleted after {ttl}, or sooner if their room has more than {size} messages or {bytes} (history). A room \
-         with members keeps its newest message. \"moim status\" warns if a running cluster has other limits."
+        "Messages: deleted when {} (history). A room with members keeps its newest message. \"moim status\" warns if a \
+         running cluster has other limits.",
+        limits.join(", or ")
     )
 }
 
@@ -136,12 +145,11 @@ mod tests {
 
     fn summary_of(file: &str) -> Vec<String> {
         let settings = Settings::default().file("moim.toml", file).unwrap();
-        let defaults = settings.explicit_defaults();
-        super::config_summary(&settings.into_unchecked().unwrap(), &defaults)
+        super::config_summary(&settings.into_unchecked().unwrap())
     }
 
     #[test]
-    fn defaults_are_described_as_public_and_short_lived() {
+    fn defaults_are_described_as_public_and_kept() {
         assert_eq!(
             summary_of("auth = 'jwt'"),
             [
@@ -149,8 +157,7 @@ mod tests {
                 "Namespaces: a token without the \"namespaces\" claim can connect to every namespace (rights.namespaces).",
                 "Rooms: a token without the \"rooms\" claim can read and write EVERY room (rights.rooms).",
                 "Abilities: react, read (can).",
-                "Messages: deleted after 7d, or sooner if their room has more than 1000 messages or 4MiB (history). A room with \
-                 members keeps its newest message. \"moim status\" warns if a running cluster has other limits.",
+                "Messages: kept until someone deletes them (history).",
                 "Admin port 127.0.0.1:3100, plain HTTP: every user of this machine can read and change everything \
                  (admin-tokens-file).",
             ]
@@ -168,7 +175,10 @@ mod tests {
             ("auth = 'open'\nrights.namespaces = ['/a']", "every client can connect to /a"),
             ("auth = 'jwt'\njwt.guests = true", "Rooms: a guest, or a token"),
             ("auth = 'open'\nbackend.check = ['join']", "Your backend checks each join"),
-            ("auth = 'open'\nhistory.size = 2000", "2000 messages or 8MiB"),
+            (
+                "auth = 'open'\nhistory.size = 20\nhistory.ttl = '7d'",
+                "older than 7d, or their room has more than 20 messages (",
+            ),
             ("admin-tokens-file = 'a'\nadmin-tls.cert = 'b'", "TLS: a token with the read, backend or operate role"),
         ] {
             let summary = summary_of(file).concat();

@@ -10,7 +10,7 @@ use moim_raft::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::config::limit_falls::LimitFalls;
+use crate::config::limit_falls::{LimitFalls, ended_limits_warning};
 
 /// Lower limits that take effect when `history.grace` ends.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -36,7 +36,7 @@ impl PendingFallStatus {
     }
 }
 
-/// Logs when a fall is scheduled, cancelled and applied.
+/// Logs when a fall is scheduled, cancelled and applied, and when a limit ends.
 #[derive(Default)]
 pub struct RetentionLogger {
     last_schedule: Option<LimitSchedule>,
@@ -55,6 +55,9 @@ impl RetentionLogger {
             && before.limits != Limits::UNBOUNDED
         {
             tracing::warn!("{}. Any messages beyond the limits are deleted now", falls.list("has fallen"));
+        }
+        if let Some(warning) = ended_limits_warning(before, &after) {
+            tracing::warn!("{warning}");
         }
         // The first call also warns about a fall that was already pending at the start.
         if let Some(pending) = pending

@@ -282,7 +282,6 @@ fn new_proxy(sessions: Arc<Sessions>, owners: Owners, handler_timeout: Duration)
 
 pub(crate) fn store_config(
     config: &Config,
-    defaults: &ExplicitDefaults,
     peer_address: String,
     secret: Secret,
     certificates: moim_raft::Certificates,
@@ -301,7 +300,7 @@ pub(crate) fn store_config(
         expect: config.expect.unwrap_or(JOIN_ONLY),
         secret,
         certificates,
-        limits: config.initial_limits(defaults),
+        limits: config.initial_limits(),
         node_timeout: config.node.timeout,
         replace_after: config.node.replace_after,
         session_ttl: config.session.ttl,

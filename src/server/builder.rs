@@ -122,13 +122,11 @@ impl Builder {
         self.map_handlers(|handlers| handlers.on_server_side(event, handler))
     }
 
-    /// Treats the cluster's limits as explicitly set even if they have their default value, so that `history.size` or
-    /// `history.ttl` can be reset to it. Otherwise such a field keeps the cluster's value, unless the environment sets
+    /// Treats the cluster's limits as explicitly set even if they have their default value, so that a limit such as
+    /// `mid.window` can be reset to it. Otherwise such a field keeps the cluster's value, unless the environment sets
     /// it.
     pub fn explicit_defaults(self) -> Self {
         let is_explicit = |setting: &str| match setting {
-            // This limit keeps following `history.size`.
-            "history.bytes" => false,
             "origins" | "namespaces" | "text-type" => !self.defaults.unset.contains(&setting),
             _ => true,
         };

@@ -35,13 +35,7 @@ async fn build_node(directory: &Path) -> (Node, Feeds) {
     let defaults = Settings::default().finish().expect("valid defaults");
     let config = Config { name: "node1".to_owned(), data, peer: any_port, ..defaults };
     let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
-    let store_config = wiring::store_config(
-        &config,
-        &Default::default(),
-        config.peer_address(),
-        Secret::default(),
-        Default::default(),
-    );
+    let store_config = wiring::store_config(&config, config.peer_address(), Secret::default(), Default::default());
     let (store, feeds) = Store::open(store_config, port).await.expect("an empty directory");
     let config = config.into();
     let handlers = Handlers::default();

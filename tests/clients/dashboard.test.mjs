@@ -157,7 +157,7 @@ test("the dashboard shows the chat", { skip }, withBackend({ settings: { "text-t
       await ada.ok("message", { room, text: "traffic" });
       return /second(0\.)?[1-9].*99\s% within [\d.]+\sm?s/.test(await page.textContent("#chat"));
     }, { every: 100 });
-    await shows("#chat-figures", /room1user1retention; 1,000\smessages or 4\sMiB per room7 dayswebhook backlog; .* of 256\sMiB, oldest .*\d events?$/);
+    await shows("#chat-figures", /room1user1retentionforeverwebhook backlog; .* of 256\sMiB, oldest .*\d events?$/);
     await shows("#nodes", /memory[\d.]+ MiB/);
   });
 

@@ -133,17 +133,18 @@ fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
     let a = directory.path().join("a");
     let b = directory.path().join("b");
     let [peer_a, peer_b] = [(); 2].map(|()| ports::reserve_address().to_string());
-    let leader = NodeProcessWithLog::start(&a, &peer_a, &["--name", "a", "--history-ttl", "2d"]);
+    let leader =
+        NodeProcessWithLog::start(&a, &peer_a, &["--name", "a", "--history-ttl", "2d", "--history-grace", "0s"]);
     // This node is a learner, so it never leads.
     let learner_args = ["--name", "b", "--join", &peer_a, "--history-size", "10", "--history-ttl", "2d"];
     let learner = NodeProcessWithLog::start(&b, &peer_b, &learner_args);
     let warning = learner.wait_for_log("settings differ from the cluster's");
-    assert!(warning.contains("WARN") && warning.contains("history.size is 10 here and 1000 there"), "{warning}");
+    assert!(warning.contains("WARN") && warning.contains("history.size is 10 here and none there"), "{warning}");
     assert!(!warning.contains("history.ttl"), "{warning}");
 
     leader.stop();
-    let leader =
-        NodeProcessWithLog::start(&a, &peer_a, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
+    let leader_args = ["--name", "a", "--history-size", "10", "--history-ttl", "3d", "--history-grace", "0s"];
+    let leader = NodeProcessWithLog::start(&a, &peer_a, &leader_args);
     let warning = learner.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("history.ttl is 2d here and 3d there") && !warning.contains("history.size"), "{warning}");
     leader.stop();

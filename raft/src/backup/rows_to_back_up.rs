@@ -13,7 +13,7 @@ use std::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    command::{Position, RoomEntry, Stamp},
+    command::{DeletionKind, Position, RoomEntry, Stamp},
     disk::{
         kv::{KeyBytes, KvChecksum, ValueBytes},
         snapshot::{KeyValueSink, SnapshotReader},
@@ -88,12 +88,13 @@ const PER_ROOM_TABLES: [Table; 10] = [
     Table::ImportKeys,
 ];
 /// The `meta` rows that describe nodes and their sessions.
-const NODE_META_KEYS: [&str; 11] = [
+const NODE_META_KEYS: [&str; 12] = [
     "drain",
     "expected",
     "broadcasts",
     "compaction",
-    "uncompacted",
+    DeletionKind::Erasure.row_name(),
+    DeletionKind::Routine.row_name(),
     "outbox",
     USER_INDEX_BACKFILL_ROW,
     TOTALS_ROW,

@@ -22,9 +22,14 @@ impl LimitKey {
         Self::Limit(Limit::HistoryBytes),
         Self::Grace,
     ];
+
+    /// True for the `history` settings, which are the delayed values.
+    pub fn is_history(self) -> bool {
+        Self::DELAYED.contains(&self)
+    }
 }
 
-/// The values that an operator has configured on one node.
+/// The values that one node asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitSettings {
     pub limits: ExplicitLimits,
@@ -48,7 +53,7 @@ pub struct LimitSchedule {
     pub pending: Option<PendingFall>,
 }
 
-/// Lower values that all voters agree on. They share one grace period, because one may be derived from another.
+/// Lower values that all voters agree on. They share one grace period.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingFall {
     pub values: BTreeMap<LimitKey, u64>,

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// The value of a limit that does not apply.
+pub const NO_LIMIT: u64 = u64::MAX;
+
 /// Limits that `apply` needs. They are part of the state, because nodes with different settings must still agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
@@ -34,21 +37,21 @@ pub enum Limit {
     PresenceLimit,
 }
 
-/// The limits that an operator has configured on one node. For all others, the node accepts the cluster's value.
+/// The limits that one node asks for. For all others, it accepts the cluster's value.
 pub type ExplicitLimits = BTreeMap<Limit, u64>;
 
 impl Limits {
     /// No limits, which applies until a leader has stored the cluster's limits. The defaults cannot serve here: two
     /// versions may have different ones, and their states would diverge.
     pub const UNBOUNDED: Self = Self {
-        history_size: u64::MAX,
-        history_ttl_ms: u64::MAX,
-        history_bytes: u64::MAX,
-        mid_window_ms: u64::MAX,
-        mids_per_user: u64::MAX,
-        rooms_per_user: u64::MAX,
-        sessions_per_user: u64::MAX,
-        presence_limit: u64::MAX,
+        history_size: NO_LIMIT,
+        history_ttl_ms: NO_LIMIT,
+        history_bytes: NO_LIMIT,
+        mid_window_ms: NO_LIMIT,
+        mids_per_user: NO_LIMIT,
+        rooms_per_user: NO_LIMIT,
+        sessions_per_user: NO_LIMIT,
+        presence_limit: NO_LIMIT,
     };
 
     pub fn from_fn(value: impl Fn(Limit) -> u64) -> Self {
@@ -76,21 +79,15 @@ impl Limits {
             Limit::PresenceLimit => self.presence_limit,
         }
     }
-
-    /// The `history_bytes` derived from a `history_size`: 4 MiB per 1000 messages or part thereof.
-    pub fn history_bytes_for(history_size: u64) -> u64 {
-        let default = Self::default();
-        history_size.div_ceil(default.history_size).saturating_mul(default.history_bytes)
-    }
 }
 
 /// The limits of a new cluster, unless its settings override them.
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            history_size: 1000,
-            history_ttl_ms: 7 * 24 * 3600 * 1000,
-            history_bytes: 4 << 20,
+            history_size: NO_LIMIT,
+            history_ttl_ms: NO_LIMIT,
+            history_bytes: NO_LIMIT,
             mid_window_ms: 600_000,
             mids_per_user: 1024,
             rooms_per_user: 1000,

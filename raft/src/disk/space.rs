@@ -164,6 +164,11 @@ impl SpaceMonitor {
         self.0.state.bytes()
     }
 
+    /// See [`StateSize::copied_bytes`].
+    pub fn copied_state_bytes(&self) -> u64 {
+        self.0.state.copied_bytes()
+    }
+
     /// `Unavailable` if the disk is full, or if a checkpoint may not fit without the reserves. Blocks.
     pub fn check_space_for_checkpoint(&self) -> Result<()> {
         self.check_not_full()?;

@@ -26,6 +26,7 @@ struct StateSizeInner {
     notified_growth: AtomicI64,
     journal: AtomicU64,
     largest_merge: AtomicU64,
+    copied: AtomicU64,
     changed: Notify,
 }
 
@@ -77,6 +78,16 @@ impl StateSize {
     /// Records the size of the newest checkpoint, as a full scan has measured it.
     pub fn record_scan(&self, bytes: u64) {
         self.0.base.store(bytes as i64 - self.0.checkpointed_growth.load(Relaxed), Relaxed);
+    }
+
+    /// Total size of the pairs that were copied into snapshots and rewritten checkpoints, which shows their progress.
+    pub fn copied_bytes(&self) -> u64 {
+        self.0.copied.load(Relaxed)
+    }
+
+    pub fn record_copied(&self, pairs: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) {
+        let bytes: usize = pairs.iter().map(|(key, value)| key.as_ref().len() + value.as_ref().len()).sum();
+        self.0.copied.fetch_add(bytes as u64, Relaxed);
     }
 
     /// Waits until the size has changed noticeably.

@@ -56,12 +56,19 @@ pub(super) struct CompactionState {
     /// The state's position at the latest call of [`Store::compact_and_wait`].
     requested_here: watch::Sender<Position>,
     running: Mutex<()>,
+    /// How many bytes of the state had been copied when the running compaction began.
+    copied_at_start: watch::Sender<Option<u64>>,
 }
 
 impl CompactionState {
     pub fn open(data: &Path) -> Self {
         let status = watch::Sender::new(CompactionStatus { position: read_compaction_mark(data), failure: None });
-        Self { status, requested_here: watch::Sender::default(), running: Mutex::default() }
+        Self {
+            status,
+            requested_here: watch::Sender::default(),
+            running: Mutex::default(),
+            copied_at_start: watch::Sender::default(),
+        }
     }
 
     /// Blocks compactions while the disk is low, because two copies of the state might not fit at the same time.
@@ -82,6 +89,13 @@ fn is_compaction_worthwhile(level: DiskSpaceLevel, state_bytes: u64, freeable_by
 impl Store {
     pub fn compaction_status(&self) -> watch::Receiver<CompactionStatus> {
         self.0.compaction.status.subscribe()
+    }
+
+    /// How far the running compaction has come, from 0 to 99. It copies the state twice.
+    pub fn compaction_percent(&self) -> Option<u64> {
+        let copied_at_start = (*self.0.compaction.copied_at_start.borrow())?;
+        let copied = self.0.consensus.space.copied_state_bytes() - copied_at_start;
+        Some((100 * copied / (2 * self.state_bytes()).max(1)).min(99))
     }
 
     /// Size of the state's keys and values, which is what a compaction copies.
@@ -139,9 +153,12 @@ impl Store {
 
     /// Publishes the result in the status, and after a failure waits until the retry is due.
     async fn compact_and_report(&self, position: Position, previous: &CompactionStatus, retention: &LogRetention) {
-        let status = &self.0.compaction.status;
+        let CompactionState { status, copied_at_start, .. } = &self.0.compaction;
         let began = Instant::now();
-        match self.compact(position, retention).await {
+        copied_at_start.send_replace(Some(self.0.consensus.space.copied_state_bytes()));
+        let result = self.compact(position, retention).await;
+        copied_at_start.send_replace(None);
+        match result {
             Ok(()) => {
                 tracing::info!(
                     %position,

@@ -7,12 +7,11 @@ use tokio::time::timeout;
 
 use super::Store;
 use crate::{
+    command::DeletionKind,
     disk::{check_free_space, snapshot::SnapshotReader, space::ReserveGuard},
     error::{Error, Result},
 };
 
-/// How long the caller waits for a snapshot. Writing continues afterwards.
-const SNAPSHOT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the caller waits for the compaction that follows a snapshot. It continues afterwards.
 const COMPACTION_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before the trigger is retried. Raft ignores it while it writes another snapshot, which may be too old.
@@ -65,30 +64,28 @@ impl Store {
     }
 
     /// Writes a snapshot of at least everything that this node has applied. Returns its last index and its size in
-    /// bytes. This node also compacts if its files contain deleted data, or if the snapshot needs the disk's reserve.
+    /// bytes. This node also compacts if an operator has erased data, or if the snapshot needs the disk's reserve.
     ///
     /// # Errors
-    /// `Unavailable` if the disk lacks space for it, or on a timeout.
+    /// `Unavailable` if the disk lacks space for it.
     pub fn snapshot(&self) -> BoxFuture<'_, Result<(u64, u64)>> {
         async move {
-            timeout(SNAPSHOT_WAIT_TIMEOUT, self.write_snapshot_or_compact()).await.map_err(|_| {
-                Error::unavailable("the snapshot is not written yet; see the node's log, or try again")
-            })??;
+            self.write_snapshot_or_compact().await?;
             self.newest_snapshot_index_and_bytes().ok_or_else(|| Error::unavailable("its file is gone"))
         }
         .boxed()
     }
 
     async fn write_snapshot_or_compact(&self) -> Result<()> {
-        let (applied, has_deleted_data) =
-            self.read_at(|state, applied| (applied, state.first_uncompacted_deletion().is_some()));
+        let (applied, has_erased_data) =
+            self.read_at(|state, applied| (applied, state.first_uncompacted(DeletionKind::Erasure).is_some()));
         if self.0.consensus.space.would_snapshot_fill_disk() {
             // A compaction writes a snapshot too, and may use the reserve for it.
             return self.compact_and_wait().await;
         }
         check_free_space(self.0.snapshots.dir(), self.0.consensus.space.snapshot_bytes())?;
         self.write_snapshot_through(applied).await?;
-        if has_deleted_data {
+        if has_erased_data {
             _ = timeout(COMPACTION_WAIT_TIMEOUT, self.compact_and_wait()).await;
         }
         Ok(())

@@ -323,8 +323,6 @@ async fn a_backup_of_the_first_format_is_restored() {
         populate_backup_state(c.node(0)).await;
         write_backup(c.node(0), &golden_backup_path()).await;
     }
-    // The stored messages are older than the default lifetime.
-    c.limits.history_ttl_ms = u64::MAX;
     restart_from_backup(&mut c, 0, &golden_backup_path()).await;
     assert_restored_state(c.node(0));
 }

@@ -34,8 +34,7 @@ async fn open_node_on_directory(data: &Path) -> InProcessNode {
         expect: 1,
         secret: Secret::default(),
         certificates: Default::default(),
-        // The stored messages are older than the default lifetime.
-        limits: Limits { history_ttl_ms: u64::MAX, ..Limits::default() },
+        limits: Limits::default(),
         node_timeout: Duration::from_secs(5),
         session_ttl: Duration::from_secs(120),
         presence_grace: Duration::from_secs(20),

@@ -42,6 +42,11 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 const TEST_START_TIME_MS: u64 = 1_700_000_000_000;
 const LARGE_REPLAY_LIMIT: ReplayLimit = ReplayLimit { entries: 10_000, bytes: 8 << 20 };
 
+/// History limits that tests can reach.
+fn test_limits() -> Limits {
+    Limits { history_size: 1000, history_ttl_ms: 7 * DAY_MS, history_bytes: 4 << 20, ..Limits::default() }
+}
+
 fn test_ns() -> Namespace {
     Namespace::new("/").unwrap()
 }
@@ -93,13 +98,13 @@ impl StateTestDriver {
         for node in [3, 2, 1] {
             driver.start_node(node);
         }
-        driver.apply(Command::SetLimits(Limits::default()));
+        driver.apply(Command::SetLimits(test_limits()));
         driver
     }
 
     fn with_limits(change: impl FnOnce(&mut Limits)) -> Self {
         let mut driver = Self::new();
-        let mut limits = Limits::default();
+        let mut limits = test_limits();
         change(&mut limits);
         driver.apply(Command::SetLimits(limits));
         driver

@@ -488,7 +488,6 @@ fn start_model_comparison(seed: u64) -> ModelComparisonRun {
     let limits = Limits {
         history_size: ROOM_HISTORY_SIZE as u64,
         sessions_per_user: 1000,
-        history_ttl_ms: u64::MAX,
         mid_window_ms: MID_WINDOW_MS,
         mids_per_user: MIDS_PER_USER as u64,
         presence_limit: PRESENCE_MEMBERS_MAX,

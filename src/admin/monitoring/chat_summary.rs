@@ -1,7 +1,7 @@
 //! Chat-wide totals for the cluster status. They contain no names or texts, so the `monitor` role may see them.
 
 use moim_raft::{
-    command::{Limit, Limits, Stamp},
+    command::{Limit, Limits, NO_LIMIT, Stamp},
     internal::LimitSettings,
     state::State,
 };
@@ -26,6 +26,10 @@ pub struct ChatSummary {
     webhook: Option<WebhookSummary>,
 }
 
+/// The largest integer that every JSON parser reads exactly.
+const JSON_INTEGER_MAX: u64 = (1 << 53) - 1;
+
+/// A value of 9007199254740991 means no limit.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 struct Retention {
     messages: u64,
@@ -48,6 +52,7 @@ impl ChatSummary {
     pub(crate) fn history_limits(&self) -> Option<LimitSettings> {
         let Retention { messages, bytes, ttl_ms } = *self.retention.as_ref()?;
         let limits = [(Limit::HistorySize, messages), (Limit::HistoryBytes, bytes), (Limit::HistoryTtl, ttl_ms)];
+        let limits = limits.map(|(limit, value)| (limit, if value < JSON_INTEGER_MAX { value } else { NO_LIMIT }));
         Some(LimitSettings { limits: limits.into(), grace_ms: None })
     }
 
@@ -58,8 +63,11 @@ impl ChatSummary {
     pub(super) fn of(state: &State, now: Stamp) -> Self {
         let limits = state.limits();
         let outbox = state.outbox();
-        let retention =
-            Retention { messages: limits.history_size, bytes: limits.history_bytes, ttl_ms: limits.history_ttl_ms };
+        let retention = Retention {
+            messages: limits.history_size.min(JSON_INTEGER_MAX),
+            bytes: limits.history_bytes.min(JSON_INTEGER_MAX),
+            ttl_ms: limits.history_ttl_ms.min(JSON_INTEGER_MAX),
+        };
         let age_ms = state.oldest_outbox_event().map_or(0, |event| now.saturating_sub(event.at));
         let webhook =
             WebhookSummary { events: outbox.events, bytes: outbox.bytes, bytes_max: outbox.bytes_max(), age_ms };

@@ -67,6 +67,9 @@ pub struct NodeStatusReport {
     /// Why the last compaction failed.
     #[serde(default)]
     pub compaction_failure: Option<String>,
+    /// Progress of the running compaction.
+    #[serde(default)]
+    pub compaction_percent: Option<u64>,
     /// `None` from a node without `workers.namespaces`.
     #[serde(default)]
     pub workers: Option<WorkersStatus>,
@@ -195,6 +198,7 @@ impl NodeStatusReport {
             upgraded: node.upgrade.client_impact(),
             compacted: node.store.events().erased_position().0,
             compaction_failure: compaction_failure(node),
+            compaction_percent: node.store.compaction_percent(),
             workers: node.workers.status(),
             service: Some(service),
             last_backup: node.last_backup.get(),

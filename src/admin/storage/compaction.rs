@@ -34,8 +34,7 @@ const REPORT_ATTEMPTS: usize = 4;
 pub struct CompactionReport {
     /// Position of the last compaction request, or 0 if there was none.
     position: u64,
-    /// True if all data deleted before that request is gone from all nodes, except as noted in `warning`, and except
-    /// for learners that are `away`.
+    /// True if all data deleted before that request is gone from all nodes, except as noted in `warning`.
     done: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<&'static str>,
@@ -51,6 +50,9 @@ struct NodeCompaction {
     state: CompactionState,
     /// Why the last attempt failed.
     why: Option<String>,
+    /// How far the node has come. Omitted unless it is compacting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    percent: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, JsonSchema)]
@@ -87,7 +89,7 @@ pub async fn get_compaction(read: AdminReadRequest) -> AdminReadResponse<Compact
 }
 
 async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position) -> CompactionReport {
-    let StoreStatus { mut peers, voters, .. } = node.store.status();
+    let StoreStatus { mut peers, .. } = node.store.status();
     peers.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
     let mut reports = BTreeMap::new();
     for _ in 0..REPORT_ATTEMPTS {
@@ -95,21 +97,18 @@ async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position)
         reports.extend(fetch_node_reports(node, missing).await);
     }
 
-    // A stopped learner may never return, as after a blue-green deploy.
-    let done = peers.iter().all(|(id, _)| match reports.get(id) {
-        Some(report) => report.compacted >= position,
-        None => !voters.contains(id),
-    });
     let nodes = peers.into_iter().map(|(id, peer)| {
+        let percent = reports.get(&id).and_then(|report| report.compaction_percent);
         let (state, why) = match reports.remove(&id) {
             None => (CompactionState::Away, None),
             Some(report) if report.compacted >= position => (CompactionState::Done, None),
             Some(report) if report.compaction_failure.is_some() => (CompactionState::Failed, report.compaction_failure),
             Some(_) => (CompactionState::Running, None),
         };
-        NodeCompaction { name: peer.name, state, why }
+        NodeCompaction { name: peer.name, state, why, percent }
     });
     let nodes: Vec<_> = nodes.collect();
+    let done = nodes.iter().all(|node| node.state == CompactionState::Done);
     let has_deferred_compaction = node.store.read(|state| state.outbox().has_deferred_compaction);
     let warning = has_deferred_compaction.then_some(
         "deleted texts may remain, in events that the webhook had not received; compact again after their delivery",

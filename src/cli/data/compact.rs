@@ -43,6 +43,7 @@ struct NodeCompaction {
     name: String,
     state: String,
     why: Option<String>,
+    percent: Option<u64>,
 }
 
 impl CompactionReport {
@@ -50,10 +51,19 @@ impl CompactionReport {
         admin.send_idempotent(Method::GET, "/v1/compact?consistency=linearizable", Default::default()).await
     }
 
-    fn node_names(&self, has_state: impl Fn(&str) -> bool) -> String {
-        let names: Vec<_> =
-            self.nodes.iter().filter(|node| has_state(&node.state)).map(|node| node.name.as_str()).collect();
-        sanitize_for_terminal(names.join(", "))
+    /// The nodes that are still compacting, as in "a (40%), b (10%)". Rounding keeps the output short.
+    fn running_nodes(&self) -> String {
+        let describe = |NodeCompaction { name, percent, .. }: &NodeCompaction| match percent {
+            Some(percent) => format!("{name} ({}%)", percent / 10 * 10),
+            None => name.clone(),
+        };
+        let running: Vec<_> = self.nodes.iter().filter(|node| node.state == "running").map(describe).collect();
+        sanitize_for_terminal(running.join(", "))
+    }
+
+    fn unfinished_nodes(&self) -> String {
+        let unfinished = self.nodes.iter().filter(|node| node.state != "done");
+        sanitize_for_terminal(unfinished.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", "))
     }
 }
 
@@ -72,7 +82,7 @@ impl CompactCommand {
 
         let mut shown = String::new();
         loop {
-            let running = report.node_names(|state| state == "running");
+            let running = report.running_nodes();
             if running.is_empty() {
                 break;
             }
@@ -91,33 +101,25 @@ impl CompactCommand {
         print_stdout(&format_table(["NODE", "COMPACTION"], &report.nodes.iter().map(row).collect::<Vec<_>>()));
         let forgotten = ForgottenNode::names(&report.forgotten).map(sanitize_for_terminal);
         if let Some(names) = &forgotten {
-            print_uncompacted("forgotten nodes", names);
+            print_wrapped(&format!(
+                "The forgotten nodes {names} were not compacted. If their disks still exist, erase them, or start the \
+                 nodes again.\n"
+            ));
         }
         if !report.done {
             return Err(CliError::failed(format!(
                 "deleted data may still be on {}. A node compacts automatically as soon as it can; check with \"moim \
-                 compact --status\"",
-                report.node_names(|state| state != "done")
+                 compact --status\". If a node is gone for good, erase its disk and run \"moim node remove\"",
+                report.unfinished_nodes()
             )));
-        }
-        // Only a learner can be away once the compaction is done.
-        let stopped = report.node_names(|state| state == "away");
-        if !stopped.is_empty() {
-            print_uncompacted("stopped learners", &stopped);
         }
         if let Some(warning) = report.warning {
             return Err(CliError::failed(sanitize_for_terminal(warning)));
         }
-        let nodes = if forgotten.is_none() && stopped.is_empty() { "all nodes" } else { "all other nodes" };
+        let nodes = if forgotten.is_none() { "all nodes" } else { "all other nodes" };
         print_wrapped(&format!(
             "Data deleted before this compaction has been removed from {nodes}. Earlier backups still contain it.\n"
         ));
         Ok(())
     }
-}
-
-fn print_uncompacted(kind: &str, names: &str) {
-    print_wrapped(&format!(
-        "The {kind} {names} were not compacted. If their disks still exist, erase them, or start the nodes again.\n"
-    ));
 }

@@ -76,7 +76,6 @@ const SORT_BUFFER_BYTES: usize = 8 << 20;
 Every other field needs --keep or --drop; a run without them lists the names.
 The time can also be a Unix timestamp. Nobody is notified, and a second run adds
 only what is missing.
-The history.ttl and history.size settings must be high enough for the messages.
 
 A file written by "moim export" also restores members, conversations,
 reactions, read marks, blocks and bans, and its messages keep their ids.

@@ -51,8 +51,6 @@ pub struct NodePlan {
     /// The directory that contains the nodes' data directories.
     pub data: PathBuf,
     pub shared_flags: Vec<OsString>,
-    /// True if `history.grace` is nonzero, which a node requires in order to take over a vote.
-    pub has_history_grace: bool,
 }
 
 pub struct DevCluster {
@@ -94,9 +92,6 @@ impl NodePlan {
             flags.extend(["--expect".into(), generation.size.to_string().into()]);
         } else {
             flags.push("--node-take-votes".into());
-            if !self.has_history_grace {
-                flags.push("--history-grace=1s".into());
-            }
         }
         flags.extend(self.shared_flags.iter().cloned());
         flags

@@ -51,7 +51,7 @@ fn check_settings(settings: SettingsArgs) -> Result<(), CliError> {
         Some(_) => "The configuration is valid without that file.\n",
         None => "The configuration is valid.\n",
     });
-    for line in crate::node::config_summary(&config, &defaults) {
+    for line in crate::node::config_summary(&config) {
         print_wrapped(&format!("{line}\n"));
     }
     Ok(())
@@ -61,11 +61,7 @@ fn show_settings(settings: SettingsArgs) -> Result<(), CliError> {
     if let Some(warning) = settings.unread_file_warning() {
         print_error(&warning);
     }
-    let sources = settings.merge_sources()?;
-    let defaults = sources.explicit_defaults();
-    let (mut config, origins) = sources.explain_full()?;
-    // Unless it is set, `history.bytes` follows `history.size`.
-    config.history.bytes = config.history_bytes(&defaults);
+    let (config, origins) = settings.merge_sources()?.explain_full()?;
     let line = |(key, origin): &(&FullKey, Origin)| {
         format!("{:26} {:28} {origin}\n", key.name, without_pasted_secret(key, &(key.show)(&config)))
     };

@@ -76,10 +76,13 @@ impl From<NodePlan> for FullNodePlan {
 }
 
 impl FullNodePlan {
-    /// Compares the plan with the limits in force, if its node runs an earlier version that does not do so itself.
+    /// Compares the plan with the limits in force. An earlier version cannot show that a limit ends, and a still older
+    /// one reports no limits, so that `in_force` is needed.
     pub fn compare_with(&mut self, in_force: &LimitSettings) {
-        if self.limits.is_none() && self.base.unknown.is_none() {
-            self.set_limits(LimitPlan::from_changes(in_force, &self.base.changes));
+        let from_changes =
+            || self.base.unknown.is_none().then(|| LimitPlan::from_changes(in_force, &self.base.changes));
+        if let Some(limits) = self.limits.take().or_else(from_changes) {
+            self.set_limits(limits);
         }
     }
 

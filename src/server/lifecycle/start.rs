@@ -19,7 +19,7 @@ use crate::{
     client::{
         self, AllowedOrigins, ConnectionSources, TrustedProxies, accept::inherited_connections::InheritedConnections,
     },
-    config::{ExplicitDefaults, FullConfig},
+    config::FullConfig,
     limits::file_descriptors,
     node::{
         Node,
@@ -69,7 +69,7 @@ impl NodeLauncher {
 
         let peer_certificates = tls.peer.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let peer_address = advertised_peer_address(&config).await?;
-        let store_config = store_config(&config, &defaults, peer_address, secret, peer_certificates);
+        let store_config = store_config(&config, peer_address, secret, peer_certificates);
         let options = StoreOptions {
             limits: Some(config.limit_settings(&defaults)),
             takes_votes: config.take_votes,
@@ -82,7 +82,7 @@ impl NodeLauncher {
         let (store_runtime, store, Feeds { plays, bus, tunnels }) =
             systemd::extend_systemd_timeout_while(opening).await?;
         // Log only now that the store is open, so that a refused start logs nothing but the reason.
-        log_start(&config, &defaults);
+        log_start(&config);
         file_descriptors::raise_file_limit(config.limits.connections);
 
         // After an upgrade in place, new clients wait until this node can serve them.
@@ -218,12 +218,12 @@ impl NodeTasks {
     }
 }
 
-fn log_start(config: &FullConfig, defaults: &ExplicitDefaults) {
+fn log_start(config: &FullConfig) {
     let version = crate::VERSION;
     let name = &config.name;
     let data = config.data.display();
     tracing::info!(version, name, client = %config.client, admin = %config.admin, peer = %config.peer, %data, "moim starts");
-    for warning in config.warnings_with(defaults) {
+    for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
     for port in [config.client.port(), config.admin.port()] {

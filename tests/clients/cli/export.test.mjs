@@ -221,7 +221,9 @@ test(
     const { text, lines } = await exported(source);
 
     await step("a bad file or a low setting changes nothing", async () => {
-      const target = await another({ settings: { "limits.rooms-per-user": 2 } });
+      const target = await another({
+        settings: { "limits.rooms-per-user": 2, "history.size": 1000, "history.ttl": "7d" },
+      });
       for (const [input, code, cause, flags] of [
         [jsonLines(lines.slice(0, -1)), 2, /cut short/],
         [text.slice(0, text.length / 2), 2, /cut short/],

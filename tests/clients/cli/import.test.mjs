@@ -105,8 +105,7 @@ test(
         /line 1501: .*limits.text/,
       );
       await node.kill9();
-      // The node keeps its limits without the settings.
-      Object.assign(node, { env: { MOIM_HISTORY_SIZE: "", MOIM_HISTORY_TTL: "" } }).start();
+      node.start();
       await cluster.ready(node);
       assert.match(await run(lines(messages)), /Imported 1500 messages .* skipped 1000 /);
       assert.equal(await entries("long"), 2500);
@@ -122,10 +121,15 @@ test(
       await moim(["restore", backup, "--data", node.data]);
       const peers = [node.peer, await freePort(), await freePort()].map((port) => `127.0.0.1:${port}`);
       // A lower limit has no effect while the other voters are missing.
-      Object.assign(node.env, { MOIM_HISTORY_TTL: "1d", MOIM_EXPECT: "3", MOIM_JOIN: peers.join() });
+      Object.assign(node.env, {
+        MOIM_HISTORY_TTL: "1d",
+        MOIM_HISTORY_GRACE: "0s",
+        MOIM_EXPECT: "3",
+        MOIM_JOIN: peers.join(),
+      });
       node.start();
       await cluster.ready(node);
-      await node.logged(/history.size is not set here and 3000 there/);
+      await node.logged(/history.ttl is 1d here and 36500d there/);
       assert.match(await run(`${exported}\n${lines(many("long", 1001))}`), /Imported 1001 messages .* skipped 4 /);
       assert.doesNotMatch((await http(node.admin, "/v1/rooms/lobby/messages")).text, /third/);
     });

@@ -52,7 +52,7 @@ test(
 );
 
 test(
-  "a stopped learner blocks neither a deploy nor a compaction",
+  "a stopped learner blocks no deploy, but a compaction fails until it is removed",
   withCluster({}, async ({ cluster }) => {
     const [first, second] = cluster.nodes;
     const learner = await startLearner(cluster, "extra");
@@ -69,9 +69,9 @@ test(
     assert.match(report, warning);
 
     const compact = ["compact", ...adminOf(first)];
-    assert.match(await moim(compact), /stopped learners extra were not compacted.*from all other nodes/s);
-    await second.term();
-    assert.match(await moim(compact, { code: 1 }), /deleted data may still be on extra, node2/);
+    assert.match(await moim(compact, { code: 1 }), /deleted data may still be on extra\./);
+    await moim(["node", "remove", "extra", ...adminOf(first)]);
+    assert.match(await moim(compact), /removed from all nodes/);
   }),
 );
 

@@ -271,8 +271,7 @@ describe("votes", () => {
   test("settings with which a group could lose data are refused", async () => {
     const check = (...flags) =>
       moim(["config", "check", "--auth=open", "--node-take-votes=true", ...flags], { code: 2 });
-    assert.match(await check("--history-grace=1d"), /needs --join/);
-    assert.match(await check("--history-grace=1d", "--join=a:1,b:1,c:1", "--expect=3"), /remove --expect/);
-    assert.match(await check("--join=a:1"), /needs history\.grace/);
+    assert.match(await check(), /needs --join/);
+    assert.match(await check("--join=a:1,b:1,c:1", "--expect=3"), /remove --expect/);
   });
 });

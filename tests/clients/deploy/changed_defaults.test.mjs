@@ -119,6 +119,27 @@ for (const method of ["a rolling restart", "an upgrade in place"]) {
 }
 
 test(
+  "the plan of an upgrade from 0.5.0 shows which history limits end, and one that is set stays",
+  needsRelease,
+  withSite(3, `${JWT}\n${KEEPING[0]}\nhistory.ttl = "30d"`, async ({ cluster, site, released }) => {
+    await site.start(released());
+    site.install(BIN);
+    const ending = /these limits end, .*: history.size \(1000\), history.bytes \(4MiB\)\. If you rely on deletion/;
+    const plan = await moim(["rolling-restart", "--in-place", "--dry-run", ...site.admin]);
+    assert.match(plan, /history.size: "1000" -> "none"/);
+    assert.match(plan, /history.grace: "0s" -> "1d"/);
+    assert.match(plan, ending);
+
+    assert.match(await moim(["upgrade", ...site.admin]), ending);
+    await cluster.nodes[0].logged(ending);
+    const { chat } = await cluster.admin(cluster.nodes[0], "/v1/cluster");
+    const none = Number.MAX_SAFE_INTEGER;
+    assert.deepEqual(chat.retention, { messages: none, bytes: none, ttl_ms: 30 * 86_400_000 });
+    await cluster.stateHashes();
+  }),
+);
+
+test(
   "a node that no preflight has checked refuses to start, and can still go back to 0.5.0",
   needsRelease,
   withSite(1, `${JWT}\n${KEEPING[0]}`, async ({ cluster, site, released }) => {

@@ -100,7 +100,6 @@ test("the Debian package installs a node that starts, three by the install guide
   const { dpkg, path } = system;
   assert.match(dpkg("--install", file), /systemctl enable --now moim/);
   assert.match(readFileSync(path("etc/passwd"), "utf8"), /^moim:/m);
-  assert.match(readFileSync(path("etc/moim/moim.toml"), "utf8"), /^history.grace = "1d"$/m);
   mkdirSync(path("var/lib/moim")); // StateDirectory= of the unit
   const [client, admin, peer] = [await freePort(), await freePort(), await freePort()];
   const flags = [`--client=127.0.0.1:${client}`, `--admin=127.0.0.1:${admin}`, `--peer=127.0.0.1:${peer}`];

@@ -13,7 +13,7 @@ import { eventually } from "../harness/wait.mjs";
 const DAY = 86_400_000;
 const MESSAGES = 30;
 const YEAR = { "history.size": 10_000, "history.ttl": "365d" };
-const GUIDE = { ...YEAR, "history.grace": "1d" };
+const NO_GRACE = { ...YEAR, "history.grace": "0s" };
 const TYPO = { "history.ttl": "24m" };
 const RELEASE_WITHOUT_GRACE = "48a3ec7";
 const settings = { "drain.delay": "50ms", "drain.window": "100ms" };
@@ -55,7 +55,7 @@ async function startWithHistory(cluster, initial) {
 test(
   "a typo deletes no history",
   withCluster({ start: false, settings }, async ({ cluster, step, cleanup, t }) => {
-    const { configure, reload, plan, chat, entries, pendingFall, apply } = await startWithHistory(cluster, GUIDE);
+    const { configure, reload, plan, chat, entries, pendingFall, apply } = await startWithHistory(cluster, YEAR);
     const [one, , three] = cluster.nodes;
     const metric = async () =>
       Number(
@@ -63,7 +63,7 @@ test(
       );
 
     await step("each reload, the log, the status and the metric say what falls and when", async () => {
-      const outputs = await reload({ ...GUIDE, ...TYPO });
+      const outputs = await reload({ ...YEAR, ...TYPO });
       assert.match(outputs[0], /warning: 1d after all voters have these settings, /);
       for (const output of outputs) assert.match(output, /history.ttl falls from 365d to 24m\. Messages .* deleted/);
       const { limits, at } = await pendingFall();
@@ -91,7 +91,7 @@ test(
       const before = await pendingFall();
       const leader = await cluster.leader();
       await leader.kill9();
-      configure({ ...GUIDE, ...TYPO, "history.size": 20_000 }, [leader]);
+      configure({ ...YEAR, ...TYPO, "history.size": 20_000 }, [leader]);
       leader.start();
       await cluster.allReady();
       await eventually("the other limit rises at once", async () => (await chat()).retention.messages === 20_000);
@@ -99,7 +99,7 @@ test(
     });
 
     await step("one corrected voter cancels the fall", async () => {
-      const [output] = await reload({ ...GUIDE, "history.size": 20_000 }, [three]);
+      const [output] = await reload({ ...YEAR, "history.size": 20_000 }, [three]);
       assert.match(output, /history.ttl no longer falls/);
       assert.match(await apply(), /Nothing has changed/);
       await one.logged(/history.ttl no longer falls/);
@@ -108,18 +108,15 @@ test(
 
     await step("the plan warns although two nodes have the value already", async () => {
       assert.match(
-        await plan({ ...GUIDE, ...TYPO, "history.size": 20_000 }),
+        await plan({ ...YEAR, ...TYPO, "history.size": 20_000 }),
         /warning: in 24h 0m, history.ttl falls from 365d to 24m/,
       );
     });
 
     await step("a deploy that also sets the grace period to zero waits, until the operator applies it", async () => {
-      await reload({ ...YEAR, "history.size": 5, "history.grace": "0s" });
+      await reload({ ...NO_GRACE, "history.size": 5 });
       assert.equal(await entries(), MESSAGES);
-      assert.match(
-        await apply(),
-        /size has fallen from 20000 to 5.*bytes has fallen from 80MiB to 4MiB.*grace has fallen from 1d to 0s/s,
-      );
+      assert.match(await apply(), /size has fallen from 20000 to 5.*grace has fallen from 1d to 0s/s);
       await eventually("a trimmed room", async () => (await entries()) === 5);
       await cluster.stateHashes();
     });
@@ -129,20 +126,23 @@ test(
 test(
   "plans compare with the values in force",
   withCluster({ nodes: 1, start: false, settings }, async ({ cluster, step }) => {
-    const initial = { ...YEAR, "limits.rooms-per-user": 1 };
+    const initial = { ...NO_GRACE, "limits.rooms-per-user": 1 };
     const { reload, plan, entries } = await startWithHistory(cluster, initial);
     assert.doesNotMatch(await plan(initial), /warning|->/);
 
-    await step("a derived limit, also if the new value is the default", async () => {
-      for (const bytes of ["8MiB", "4MiB"]) {
-        const output = await plan({ ...initial, "history.bytes": bytes });
-        assert.match(output, new RegExp(`history.bytes: "40MiB" -> "${bytes}"`));
-        assert.match(output, new RegExp(`warning: with this deploy, history.bytes falls from 40MiB to ${bytes}`));
-      }
+    await step("a first limit is a fall", async () => {
+      const output = await plan({ ...initial, "history.bytes": "8MiB" });
+      assert.match(output, /history.bytes: "none" -> "8MiB"/);
+      assert.match(output, /warning: with this deploy, history.bytes falls from none to 8MiB/);
     });
 
-    await step("a removed line changes nothing", async () => {
+    await step("a removed line ends a history limit, and keeps any other", async () => {
       const output = await plan({});
+      assert.match(output, /history.ttl: "365d" -> "none"/);
+      assert.match(
+        output,
+        /warning: with this deploy, these limits end, .*history.size \(10000\), history.ttl \(365d\)/,
+      );
       assert.match(output, /limits.rooms-per-user: "1" -> "1" \(the cluster keeps its value\)/);
       assert.match(output, /warning: limits.rooms-per-user stays 1, .* set it to 1000/);
       assert.doesNotMatch(output, /deleted/);
@@ -168,7 +168,7 @@ test(
 test(
   "a limit falls when its grace period ends",
   withCluster({ nodes: 1, start: false, settings }, async ({ cluster }) => {
-    const { reload, entries } = await startWithHistory(cluster, YEAR);
+    const { reload, entries } = await startWithHistory(cluster, NO_GRACE);
     const began = performance.now();
     await reload({ ...YEAR, ...TYPO, "history.grace": "5s" });
     await eventually("a trimmed room", async () => (await entries()) === 1);
@@ -179,13 +179,12 @@ test(
 test(
   "the grace period outlives the cluster's processes",
   withCluster({ nodes: 1, start: false, settings }, async ({ cluster, step }) => {
-    const { reload, chat, entries, pendingFall } = await startWithHistory(cluster, { ...GUIDE, "history.size": 100 });
+    const { reload, chat, entries, pendingFall } = await startWithHistory(cluster, { ...YEAR, "history.size": 100 });
     const [node] = cluster.nodes;
     assert.equal((await chat()).retention.messages, 100, "the first limits of a cluster apply at once");
     const inForce = async () =>
       JSON.parse((await http(node.admin, "/v1/nodes/node1/check", { method: "POST" })).text).plan.limits.in_force;
     await eventually("the cluster has stored the grace period", async () => (await inForce())["history.grace"] === DAY);
-    // This file lacks the grace period.
     await reload(TYPO);
     await pendingFall();
 
@@ -227,10 +226,9 @@ test(
       await plan({ ...YEAR, "history.bytes": "8MiB" }),
       /"40MiB" -> "8MiB".*history.bytes falls from 40MiB to 8MiB/s,
     );
-    assert.match(await plan({}), /if history.ttl was only removed, the cluster keeps its current value/);
 
     await reload({ ...YEAR, ...TYPO }, [one, two]);
-    configure({ ...GUIDE, ...TYPO, "history.size": 20_000 }, [three]);
+    configure({ ...YEAR, ...TYPO, "history.size": 20_000 }, [three]);
     await cluster.restart(Object.assign(three, { bin: BIN }));
     await eventually(
       "a leader has decided with the settings of all three",

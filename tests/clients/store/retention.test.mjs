@@ -1,4 +1,4 @@
-// The retention of a cluster whose nodes have different settings: it falls only when every voter asks for that.
+// Messages are kept unless every voter asks for a limit.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { adminOf, moim } from "../harness/cli.mjs";
@@ -6,7 +6,7 @@ import { withCluster } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
 import { eventually } from "../harness/wait.mjs";
 
-const settings = { "history.size": 5000, "drain.delay": "50ms", "drain.window": "100ms" };
+const settings = { "history.grace": "0s", "drain.delay": "50ms", "drain.window": "100ms" };
 
 test(
   "retention",
@@ -15,13 +15,17 @@ test(
     const entries = async () => (await cluster.admin(three, "/v1/rooms/lobby?consistency=linearizable")).entries;
     const restart = (node, env) => cluster.restart(Object.assign(node, { env }));
     const status = () => moim(["status", ...adminOf(three)]);
-    // Together they have more than the default of `history.bytes`.
+    // They are many, large and old.
     const line = (_, n) =>
-      JSON.stringify({ room: "lobby", user: "ada", text: n < 70 ? "x".repeat(62_000) : `${n}`, time: Date.now() });
+      JSON.stringify({
+        room: "lobby",
+        user: "ada",
+        text: n < 70 ? "x".repeat(62_000) : `${n}`,
+        time: "2020-01-01T00:00:00Z",
+      });
     await moim(["import", ...adminOf(one)], { input: Array.from({ length: 1500 }, line).join("\n") });
 
     await step("a leader without the setting keeps the history, although all others ask for less", async () => {
-      await restart(three, { MOIM_HISTORY_SIZE: "" });
       await restart(one, { MOIM_HISTORY_SIZE: "1000" });
       await restart(two, { MOIM_HISTORY_SIZE: "1000", MOIM_MID_WINDOW: "11m" });
       await eventually("node3 leads", async () => {
@@ -36,7 +40,7 @@ test(
       );
       assert.equal(await entries(), 1501);
       const differences =
-        /node1: .*history.size is 1000 here and 5000 there|node3: .*history.size is not set here and 5000 there/g;
+        /node1: .*history.size is 1000 here and none there|node3: .*mid.window is not set here and 11m there/g;
       await eventually("both differences in the status", async () => (await status()).match(differences)?.length === 2);
     });
 
@@ -45,6 +49,13 @@ test(
       await eventually("a trimmed room", async () => (await entries()) === 1000);
       await cluster.stateHashes();
       assert.doesNotMatch((await http(three.admin, "/v1/cluster")).text, /history\./);
+    });
+
+    await step("one voter ends the limit, and the log says so", async () => {
+      await restart(two, { MOIM_HISTORY_SIZE: "none" });
+      await three.logged(/this limit ends, .*history.size \(1000\)/);
+      await http(three.admin, "/v1/rooms/lobby/messages", { method: "POST", body: { text: "kept" } });
+      assert.equal(await entries(), 1001);
     });
   }),
 );

@@ -1,8 +1,8 @@
 //! Declares this node's limit settings and, on the leader, derives the cluster's limits from those of all voters.
 //!
-//! Lowering a limit deletes data, so neither an election nor a forgotten setting may cause it. Each voter asks for its
-//! configured value, or for the cluster's current one if it has none or its settings are unknown. The highest value
-//! wins, so one voter can raise a limit, but it takes all of them to lower it.
+//! Lowering a limit deletes data, so an election must not cause it. Each voter asks for a value, or accepts the
+//! cluster's current one, as does a voter whose settings are unknown. The highest value wins, so one voter can raise a
+//! limit, but it takes all of them to lower it.
 //!
 //! The voters' settings are usually copies of one file, with the same typo. Lowering a history limit (a *fall*)
 //! therefore also waits for a grace period, measured on the state's clock, which advances only while the cluster runs.
@@ -10,9 +10,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    command::{
-        Command, ExplicitLimits, Limit, LimitKey, LimitSchedule, LimitSettings, Limits, NodeId, PendingFall, Stamp,
-    },
+    command::{Command, ExplicitLimits, LimitKey, LimitSchedule, LimitSettings, Limits, NodeId, PendingFall, Stamp},
     level,
     state::State,
 };
@@ -45,9 +43,7 @@ impl LimitAgreement {
         if state.declared_grace().get(&self.node).copied() != own.grace_ms {
             return Some(Command::DeclareGrace(own.grace_ms));
         }
-        let is_cluster_unconfigured =
-            own == LimitSettings::default() && state.limit_schedule() == LimitSchedule::default();
-        let is_due = !is_cluster_unconfigured && state.declared_limits(self.node).as_ref() != Some(&own.limits);
+        let is_due = state.declared_limits(self.node).as_ref() != Some(&own.limits);
         is_due.then_some(Command::DeclareLimits(own.limits))
     }
 
@@ -62,7 +58,7 @@ impl LimitAgreement {
         own.grace_ms = None;
         if wants_grace && has_stored_limits(state.limits()) {
             for (limit, value) in &mut own.limits {
-                if LimitKey::DELAYED.contains(&LimitKey::Limit(*limit)) {
+                if LimitKey::Limit(*limit).is_history() {
                     *value = state.limits().get(*limit).max(*value);
                 }
             }
@@ -145,9 +141,12 @@ fn next_schedule(
 ) -> LimitSchedule {
     let agreed = schedule_without_delay(current, voters, is_new_cluster);
     // `DELAYED` values, which are the history limits and the grace period, may rise at once but not fall.
-    let mut next = LimitSchedule::from_fn(|key| {
-        if LimitKey::DELAYED.contains(&key) { agreed.get(key).max(current.get(key)) } else { agreed.get(key) }
-    });
+    let mut next =
+        LimitSchedule::from_fn(
+            |key| {
+                if key.is_history() { agreed.get(key).max(current.get(key)) } else { agreed.get(key) }
+            },
+        );
     next.pending = pending_fall(current, voters, is_new_cluster, now);
     let is_fall_due = next.deadline().is_some_and(|deadline| deadline <= now);
     if is_fall_due && are_all_known(voters) { next.after_fall() } else { next }
@@ -201,7 +200,7 @@ fn schedule_without_delay(
 
 /// The limits that follow from the settings of all voters. `None` stands for a voter whose settings are unknown.
 fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_cluster: bool) -> Limits {
-    let mut agreed = Limits::from_fn(|limit| {
+    Limits::from_fn(|limit| {
         let in_force = current.get(limit);
         // A new cluster has its first leader's limits. If those are below a default, an unset limit means the default.
         let if_unset = if is_new_cluster { in_force.max(Limits::default().get(limit)) } else { in_force };
@@ -210,32 +209,13 @@ fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_clu
             None => in_force,
         });
         wanted.max().unwrap_or(in_force)
-    });
-    let any_voter_sets_bytes = voters.iter().flatten().any(|configured| configured.contains_key(&Limit::HistoryBytes));
-    if !any_voter_sets_bytes {
-        agreed.history_bytes = unset_history_bytes(current, agreed.history_size);
-    }
-    agreed
-}
-
-/// The `history_bytes` if no voter sets it. If the current value was derived from `history_size`, it follows the new
-/// size. If it was once configured, it can only grow.
-fn unset_history_bytes(current: &Limits, new_size: u64) -> u64 {
-    // Older versions stored the default regardless of the size, so that counts as derived too.
-    let was_derived = current.history_bytes == Limits::history_bytes_for(current.history_size)
-        || current.history_bytes == Limits::default().history_bytes;
-    if was_derived {
-        Limits::history_bytes_for(new_size)
-    } else if new_size > current.history_size {
-        Limits::history_bytes_for(new_size).max(current.history_bytes)
-    } else {
-        current.history_bytes
-    }
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Limit::*, *};
+    use super::*;
+    use crate::command::Limit::{self, *};
 
     const NEW_CLUSTER: bool = true;
     const OLD_CLUSTER: bool = false;
@@ -339,41 +319,14 @@ mod tests {
     }
 
     #[test]
-    fn derived_history_bytes_waits_with_the_size() {
-        let size = |size| [voter([(HistorySize, size)], Some(50))];
-        let large = LimitSchedule::default().with_voters(&size(10_000), 0);
-        let waiting = large.with_voters(&size(2000), 0);
-        assert_eq!(waiting.limits.history_bytes, 40 << 20, "4 MiB per 1000 messages");
-        assert_eq!(waiting.after_fall().limits.history_bytes, 8 << 20);
-        assert_eq!(waiting.with_voters(&size(10_000), 1), large, "restoring the size cancels both falls");
-    }
-
-    #[test]
     fn first_leader_alone_does_not_undercut_a_default() {
-        let first = Limits { history_size: 10, ..Limits::default() };
-        let low = given([(HistorySize, 10)]);
+        let first = Limits { rooms_per_user: 10, ..Limits::default() };
+        let low = given([(RoomsPerUser, 10)]);
         assert_eq!(agreed_limits(&first, &[low.clone(), given([])], NEW_CLUSTER), Limits::default());
         assert_eq!(
             agreed_limits(&first, &[low.clone(), low, UNKNOWN_VOTER], NEW_CLUSTER),
             first,
             "an unknown voter changes nothing"
         );
-    }
-
-    #[test]
-    fn history_bytes_follows_the_size_unless_it_is_set() {
-        // The size and bytes in force, the only voter's settings, and the new bytes. 1000 messages derive 4 MiB.
-        for (case, history_size, mib, voter, expected_mib) in [
-            ("derived, and grows", 1000, 4, given([(HistorySize, 100_000)]), 400),
-            ("an older version's default counts as derived", 100_000, 4, given([]), 400),
-            ("derived, and shrinks", 100_000, 400, given([(HistorySize, 10)]), 4),
-            ("configured", 100_000, 4, given([(HistoryBytes, 4 << 20)]), 4),
-            ("once configured, and stays", 100_000, 9, given([]), 9),
-            ("once configured, and does not shrink", 100_000, 900, given([(HistorySize, 10)]), 900),
-            ("once configured, and grows", 1000, 9, given([(HistorySize, 100_000)]), 400),
-        ] {
-            let current = Limits { history_size, history_bytes: mib << 20, ..Limits::default() };
-            assert_eq!(agreed_limits(&current, &[voter], OLD_CLUSTER).history_bytes >> 20, expected_mib, "{case}");
-        }
     }
 }

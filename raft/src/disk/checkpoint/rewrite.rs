@@ -12,7 +12,7 @@ use super::{
     state_directory,
 };
 use crate::{
-    disk::{self, kv::Overlay},
+    disk::{self, kv::Overlay, state_size::StateSize},
     error::{Error, Result},
 };
 
@@ -65,11 +65,12 @@ impl CheckpointRewrite {
     ///
     /// # Errors
     /// `Unavailable` if the disk is about to fill up, which would stop the node.
-    pub fn copy_batch(&mut self, current: &SledDirectory) -> Result<bool> {
+    pub fn copy_batch(&mut self, current: &SledDirectory, state_size: &StateSize) -> Result<bool> {
         // sled compresses even random text by about a quarter, then pads the leaf by up to half: 3/4 * 3/2 = 9/8.
         disk::check_free_space(&current.path, self.loader.unflushed_bytes() as u64 * 9 / 8)?;
         let Some(batch) = current.read_batch(&mut self.cursor)? else { return Ok(true) };
         batch.iter().try_for_each(|(key, value)| self.loader.push(key, value))?;
+        state_size.record_copied(&batch);
         Ok(false)
     }
 

@@ -250,6 +250,7 @@ impl CheckpointWriter {
                 }
                 self.reopen_if_large_rows_pile_up()?;
                 let Some(next) = self.current.read_batch(&mut cursor)? else { return Ok(None) };
+                self.health.state_size.record_copied(&next);
                 batch = next.into_iter();
             }
             Ok(batch.next())
@@ -317,7 +318,9 @@ impl CheckpointWriter {
     }
 
     fn rewrite_next_batch(&mut self) -> Result<()> {
-        let is_complete = self.step_rewrite_or_cancel(CheckpointRewrite::copy_batch) == Some(true);
+        let state_size = self.health.state_size.clone();
+        let is_complete =
+            self.step_rewrite_or_cancel(|copier, current| copier.copy_batch(current, &state_size)) == Some(true);
         if !is_complete {
             return Ok(());
         }

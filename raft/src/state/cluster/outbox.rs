@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{ClusterEvent, EventId, NodeId, Position, Refusal, Reply, WebhookSubscription},
+    command::{ClusterEvent, DeletionKind, EventId, NodeId, Position, Refusal, Reply, WebhookSubscription},
     keys::{self, Table},
     state::{State, decode_state_value_or_panic},
 };
@@ -177,7 +177,7 @@ impl State {
             due.push(stored.id);
         }
         if self.outbox.has_deferred_compaction && !due.is_empty() {
-            self.record_uncompacted_deletion();
+            self.record_uncompacted(DeletionKind::Erasure);
         }
         for id in &due {
             self.kv.delete(&keys::outbox_key(*id));

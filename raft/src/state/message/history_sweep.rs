@@ -9,9 +9,9 @@
 
 use std::ops::Bound;
 
-use super::{history_trim::HistoryTrimLimits, oldest_entry_cache::EntryTrimInfo};
+use super::history_trim::HistoryTrimLimits;
 use crate::{
-    command::{Effect, Namespace, Refusal, Reply, Room, RoomEntry, Stamp},
+    command::{Effect, Namespace, Position, Refusal, Reply, Room, RoomEntry, Stamp},
     keys::{self, Table, TableKeyBuilder},
     level,
     state::{
@@ -38,18 +38,14 @@ impl State {
             self.remember_who_has_written(ns, room);
             let newest_to_keep =
                 if self.keeps_newest_message(ns, room, &record) { self.newest_message(ns, room) } else { None };
-            let is_expired = |state: &Self, entry: &EntryTrimInfo| {
-                state.is_past_history_ttl(entry.at) && Some(entry.position) != newest_to_keep
-            };
-
-            let trimmed_history = self.sweep_history(ns, room, &mut record, &mut budget, is_expired);
+            let trimmed_history = self.sweep_history(ns, room, &mut record, &mut budget, newest_to_keep);
             if trimmed_history {
                 // Store the record now, because removing member events reads the new floor (the last trimmed position).
                 self.put_row(keys::room_row_key(ns, room), &record);
                 expiries.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
             }
-            let trimmed_events = self.sweep_member_events(ns, room, &mut budget, is_expired);
-            let trimmed_deletions = self.sweep_deletions(ns, room, &mut budget, is_expired);
+            let trimmed_events = self.sweep_member_events(ns, room, &mut budget);
+            let trimmed_deletions = self.sweep_deletions(ns, room, &mut budget);
 
             if self.is_abandoned_conversation(ns, room, &record) {
                 self.advance_position_if_used_by(effects);
@@ -69,10 +65,10 @@ impl State {
         room: &Room,
         record: &mut RoomRecord,
         budget: &mut usize,
-        is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
+        newest_to_keep: Option<Position>,
     ) -> bool {
         let had_expired =
-            self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), budget, is_expired);
+            self.remove_expired_entries(ns, room, &mut record.trim_counters_mut(), budget, newest_to_keep);
         if *budget == 0 {
             return had_expired;
         }
@@ -82,32 +78,18 @@ impl State {
         true
     }
 
-    fn sweep_member_events(
-        &mut self,
-        ns: &Namespace,
-        room: &Room,
-        budget: &mut usize,
-        is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
-    ) -> bool {
+    fn sweep_member_events(&mut self, ns: &Namespace, room: &Room, budget: &mut usize) -> bool {
         let Some(mut counts) = self.member_event_counts(ns, room) else { return false };
-        let had_expired =
-            self.remove_oldest_entries_while(ns, room, &mut counts.trim_counters_mut(), budget, is_expired);
+        let had_expired = self.remove_expired_entries(ns, room, &mut counts.trim_counters_mut(), budget, None);
         if had_expired {
             self.put_row(keys::member_event_counts_key(ns, room), &counts);
         }
         had_expired
     }
 
-    fn sweep_deletions(
-        &mut self,
-        ns: &Namespace,
-        room: &Room,
-        budget: &mut usize,
-        is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
-    ) -> bool {
+    fn sweep_deletions(&mut self, ns: &Namespace, room: &Room, budget: &mut usize) -> bool {
         let Some(mut counts) = self.room_change_counts(ns, room) else { return false };
-        let had_expired =
-            self.remove_oldest_entries_while(ns, room, &mut counts.trim_counters_mut(), budget, is_expired);
+        let had_expired = self.remove_expired_entries(ns, room, &mut counts.trim_counters_mut(), budget, None);
         if had_expired {
             self.put_room_change_counts(ns, room, &counts);
         }
@@ -134,15 +116,12 @@ impl State {
     pub(crate) fn has_sweep_backlog(&self, ns: &Namespace, room: &Room) -> bool {
         let Some(record) = self.room(ns, room) else { return false };
         let entries = self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor);
-        let mut expired = entries.take_while(|entry| self.is_past_history_ttl(entry.at));
+        let limits = self.history_trim_limits(Table::History);
+        let mut expired = entries.take_while(|entry| limits.is_too_old(entry.at));
         if record.entries <= ROOM_SWEEP_ENTRIES_MAX as u64 {
             return false;
         }
         self.exceeded_size_limits(ns, room, &record).is_some() || expired.nth(ROOM_SWEEP_ENTRIES_MAX).is_some()
-    }
-
-    fn is_past_history_ttl(&self, at: Stamp) -> bool {
-        self.history_trim_limits(Table::History).is_too_old(at)
     }
 
     /// Scans `limit` rooms after a name. Returns those that need a sweep, and a cursor if there may be more.
@@ -157,8 +136,7 @@ impl State {
         after: Option<&RoomName>,
         limit: usize,
     ) -> (Vec<RoomName>, Option<RoomName>) {
-        let now = self.time_of_day_for_expiry_at(self.clock_after_stamp(stamp), self.limits.history_ttl_ms);
-        let limits = self.history_trim_limits(Table::History).at(now);
+        let clock = self.clock_after_stamp(stamp);
         let prefix = TableKeyBuilder::new(Table::Rooms).finish();
         let from = after.map(|(ns, room)| keys::room_row_key(ns, room));
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
@@ -170,7 +148,7 @@ impl State {
             let Some((ns, room)) = keys::split_key_into_two_texts(&key[prefix.len()..]) else { continue };
             let (Some(ns), Some(room)) = (Namespace::new(ns), Room::new(room)) else { continue };
             let record: RoomRecord = decode_state_value_or_panic(&value);
-            if self.is_room_stale(&ns, &room, &record, limits) {
+            if self.is_room_stale(&ns, &room, &record, clock) {
                 stale.push((ns.clone(), room.clone()));
             }
             last = Some((ns, room));
@@ -179,13 +157,17 @@ impl State {
         (stale, cursor)
     }
 
-    fn is_room_stale(&self, ns: &Namespace, room: &Room, record: &RoomRecord, limits: HistoryTrimLimits) -> bool {
-        let has_expired = |entries: u64, oldest: Stamp| entries > 0 && limits.is_too_old(oldest);
-        let has_expired_history =
-            has_expired(record.entries, record.oldest) && !self.begins_with_kept_message(ns, room, record);
+    fn is_room_stale(&self, ns: &Namespace, room: &Room, record: &RoomRecord, clock: Stamp) -> bool {
+        let has_expired = |table, entries: u64, oldest: Stamp| {
+            entries > 0 && self.history_trim_limits_at(table, clock).is_too_old(oldest)
+        };
+        let events = self.member_event_counts(ns, room).unwrap_or_default();
+        let changes = self.room_change_counts(ns, room).unwrap_or_default();
+        let has_expired_history = has_expired(Table::History, record.entries, record.oldest)
+            && !self.begins_with_kept_message(ns, room, record);
         has_expired_history
-            || self.member_event_counts(ns, room).is_some_and(|events| has_expired(events.entries, events.oldest))
-            || self.room_change_counts(ns, room).is_some_and(|changes| has_expired(changes.deletions, changes.oldest))
+            || has_expired(Table::MemberEvents, events.entries, events.oldest)
+            || has_expired(Table::Deletions, changes.deletions, changes.oldest)
             || self.exceeded_size_limits(ns, room, record).is_some()
             || self.is_abandoned_conversation(ns, room, record)
     }

@@ -30,6 +30,8 @@ use crate::{
 /// These two adjust `history_size`, the limit on entries, for member events and deletions.
 const MEMBER_EVENTS_KEPT_AT_MOST: u64 = 1000;
 const DELETIONS_KEPT_AT_LEAST: u64 = 1000;
+/// Member events only serve replays. If they stayed, so would every room that was ever visited, and its former members.
+const MEMBER_EVENT_TTL_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
 /// Maximum number of entries that one append trims, because a lowered limit may leave millions to trim.
 const APPEND_TRIM_ENTRIES_MAX: usize = 100;
 
@@ -94,10 +96,6 @@ impl HistoryTrimLimits {
         Self { bytes: self.bytes.saturating_mul(bytes_factor), ttl_ms: u64::MAX, ..self }
     }
 
-    pub(in crate::state) fn at(self, now: Stamp) -> Self {
-        Self { now, ..self }
-    }
-
     pub(super) fn is_too_old(&self, at: Stamp) -> bool {
         at.saturating_add(self.ttl_ms) < self.now
     }
@@ -126,6 +124,20 @@ impl State {
         }
     }
 
+    /// Removes expired entries while `budget` lasts, and stops at the entry `kept`. Returns whether it removed any.
+    pub(super) fn remove_expired_entries(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut HistoryTrimCounters,
+        budget: &mut usize,
+        kept: Option<Position>,
+    ) -> bool {
+        let limits = self.history_trim_limits(list.table);
+        let is_expired = |entry: &EntryTrimInfo| limits.is_too_old(entry.at) && Some(entry.position) != kept;
+        self.remove_oldest_entries_while(ns, room, list, budget, is_expired)
+    }
+
     /// Removes the oldest entries while they are due and `budget` lasts. Returns whether it removed any.
     pub(super) fn remove_oldest_entries_while(
         &mut self,
@@ -133,10 +145,10 @@ impl State {
         room: &Room,
         list: &mut HistoryTrimCounters,
         budget: &mut usize,
-        is_due: impl Fn(&Self, &EntryTrimInfo) -> bool,
+        is_due: impl Fn(&EntryTrimInfo) -> bool,
     ) -> bool {
         let entries = untrimmed_room_entries(&self.kv, ns, room, list);
-        let due: Vec<EntryTrimInfo> = entries.take_while(|entry| is_due(self, entry)).take(*budget).collect();
+        let due: Vec<EntryTrimInfo> = entries.take_while(is_due).take(*budget).collect();
         if due.is_empty() {
             return false;
         }
@@ -149,6 +161,10 @@ impl State {
     }
 
     pub(in crate::state) fn history_trim_limits(&self, table: Table) -> HistoryTrimLimits {
+        self.history_trim_limits_at(table, self.clock)
+    }
+
+    pub(super) fn history_trim_limits_at(&self, table: Table, clock: Stamp) -> HistoryTrimLimits {
         let limits = &self.limits;
         let entries = match table {
             Table::MemberEvents => limits.history_size.min(MEMBER_EVENTS_KEPT_AT_MOST),
@@ -157,12 +173,13 @@ impl State {
         };
         let bytes =
             if matches!(table, Table::MemberEvents | Table::Deletions) { u64::MAX } else { limits.history_bytes };
-        HistoryTrimLimits {
-            entries,
-            bytes,
-            ttl_ms: limits.history_ttl_ms,
-            now: self.time_of_day_for_expiry(limits.history_ttl_ms),
-        }
+        let ttl_ms = match table {
+            Table::MemberEvents if self.cluster_supports(level::MEMBER_EVENT_EXPIRY) => {
+                limits.history_ttl_ms.min(MEMBER_EVENT_TTL_MAX_MS)
+            }
+            _ => limits.history_ttl_ms,
+        };
+        HistoryTrimLimits { entries, bytes, ttl_ms, now: self.time_of_day_for_expiry_at(clock, ttl_ms) }
     }
 
     /// Removes an entry from anywhere in a list. The floor stays, so a replay does not count the entry as missing.

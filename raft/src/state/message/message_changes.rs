@@ -41,7 +41,7 @@ pub struct RoomChanges {
     pub oldest: Stamp,
     /// Position of the last edit whose message was trimmed. A client that is further behind must reload the room.
     pub trimmed_edit: Position,
-    /// Total bytes of the user names in all reactions. Above a limit, the oldest messages lose their names.
+    /// Total bytes of the user names in all reactions.
     pub names: u64,
     /// Newest message that has lost its reactors' names. It and all older ones accept no more reactions.
     pub closed: Position,

@@ -2,7 +2,10 @@
 
 use crate::{
     access::Action,
-    command::{Effect, MessageContent, Namespace, Refusal, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch, User},
+    command::{
+        DeletionKind, Effect, MessageContent, Namespace, Refusal, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch,
+        User,
+    },
     keys::{self, Table},
     level,
     state::{
@@ -111,7 +114,7 @@ impl State {
             }
             self.trim_after_append(ns, room, &mut record.trim_counters_mut());
             self.put_row(keys::room_row_key(ns, room), &record);
-            self.record_uncompacted_deletion();
+            self.record_uncompacted(DeletionKind::Routine);
         }
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
         if record.floor > floor_before {

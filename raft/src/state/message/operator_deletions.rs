@@ -146,7 +146,7 @@ impl State {
         budget -= self.remove_former_members(ns, room, budget);
         budget -= self.remove_mutes_of_room(ns, room, budget);
 
-        let any_entry = |_: &Self, _: &EntryTrimInfo| true;
+        let any_entry = |_: &EntryTrimInfo| true;
         self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut budget, any_entry);
         let mut event_counts = self.member_event_counts(ns, room).unwrap_or_default();
         self.remove_oldest_entries_while(ns, room, &mut event_counts.trim_counters_mut(), &mut budget, any_entry);

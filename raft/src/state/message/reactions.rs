@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - All reactions to a message are in one row, whose size is bounded.
-//! - The user names in a room's reactions are bounded too. Beyond that bound, the oldest messages lose their names and
-//!   are *closed*: their counts stay, and only an operator can remove them.
+//! - Below level 23, the user names in a room's reactions are bounded too. Beyond that bound, the oldest messages lose
+//!   their names and are *closed* for good: their counts stay, and only an operator can remove them.
 //! - Since level 8, all forms of an emoji count as one. Older rows may list several, which are merged on reading.
 
 use std::{collections::BTreeSet, ops::Bound};
@@ -260,7 +260,7 @@ impl State {
         Ok(Reply::ReactionsRemoved(removed.count))
     }
 
-    /// Stores changed reactions, and closes the oldest messages if the room now holds too many names.
+    /// Stores changed reactions. Below level 23, it closes the oldest messages if the room now holds too many names.
     pub(in crate::state) fn put_reactions(
         &mut self,
         ns: &Namespace,
@@ -273,7 +273,7 @@ impl State {
         self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &new);
         let mut record = self.room_change_counts(ns, room).unwrap_or_default();
         record.names = record.names - old_name_bytes + new.reactor_name_bytes();
-        while record.names > REACTOR_BYTES_PER_ROOM_MAX {
+        while !self.cluster_supports(level::KEPT_REACTORS) && record.names > REACTOR_BYTES_PER_ROOM_MAX {
             let Some((oldest, changes)) = self.next_changed_message(ns, room, record.closed) else { break };
             record.closed = oldest;
             record.names -= changes.reactor_name_bytes();

@@ -2,7 +2,7 @@
 //! operator's edits. The outbox has a *gap* while the backend has not acked the loss of an event.
 
 use moim_raft::{
-    command::{ClusterEventKind, EventId, MessageEdit, WebhookSubscription},
+    command::{ClusterEventKind, DeletionKind, EventId, MessageEdit, WebhookSubscription},
     level,
 };
 
@@ -44,13 +44,13 @@ fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compact
     s.apply(Command::Delete { by: alice, room: test_room("lobby"), message: sent[4].position });
     s.apply(Command::Compact);
     assert_eq!(outbox_event_ids(&s), sent, "neither trimming nor deletion removes an event");
-    assert_eq!(s.state.first_uncompacted_deletion(), None);
+    assert_eq!(s.state.first_uncompacted(DeletionKind::Erasure), None);
 
     let ack = |nth: usize| Command::AckWebhook(sent[nth]);
     s.apply_all(vec![ack(2), ack(2), ack(0)]);
     assert_eq!(outbox_event_ids(&s), &sent[3..], "an ack covers earlier events; repeated and late acks do nothing");
     assert_eq!(s.state.outbox().gap(), None);
-    assert!(s.state.first_uncompacted_deletion().is_some(), "the acked events count as a new deletion");
+    assert!(s.state.first_uncompacted(DeletionKind::Erasure).is_some(), "the acked events count as a new deletion");
 }
 
 #[test]

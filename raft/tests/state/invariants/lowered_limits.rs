@@ -40,11 +40,11 @@ fn lower_limit_is_reached_in_bounded_steps() {
 
 #[test]
 fn earlier_level_trims_only_at_an_append() {
-    let (mut s, alice) = full_room_with_lowered_limits(level::BOUNDED_TRIM - 1, Limits::default());
+    let (mut s, alice) = full_room_with_lowered_limits(level::BOUNDED_TRIM - 1, test_limits());
     s.apply(Command::Sweep(vec![(test_ns(), test_room("r"))]));
     assert_eq!(entries(&s), 2500);
     s.publish(&alice, "r", "");
-    assert_eq!(entries(&s), 1000, "the default limit is reached at once");
+    assert_eq!(entries(&s), 1000, "the limit is reached at once");
 }
 
 #[test]

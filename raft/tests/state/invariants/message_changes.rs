@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use moim_raft::{command::MessageChange, level};
+use moim_raft::{
+    command::{DeletionKind, MessageChange},
+    level,
+};
 
 use super::*;
 
@@ -113,12 +116,18 @@ fn replay_keeps_the_readers_reaction_despite_another_after_the_seam() {
 
 const EMOJIS_PER_MESSAGE_MAX: usize = 20;
 
-/// A message may hold 64 KiB of the names of those who reacted, and a room the names of 16 such messages. Beyond that,
-/// the oldest message keeps only its counts.
+/// A message may hold 64 KiB of the names of those who reacted. Below level 23, a room holds the names of only 16 such
+/// messages, and the oldest then keeps only its counts.
 #[test]
-fn reactions_are_bounded_for_a_message_and_for_a_room() {
+fn reactions_are_bounded_for_a_message_and_old_messages_keep_their_users() {
+    fill_room_with_reactions(level::KEPT_REACTORS);
+    fill_room_with_reactions(level::KEPT_REACTORS - 1);
+}
+
+fn fill_room_with_reactions(level: level::Level) {
     let too_many = Reply::Refused(Refusal::TooManyReactions);
-    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let mut s = StateTestDriver::new();
+    s.apply(Command::SetLevel(level));
     let long_name = |n: usize| format!("{n:0>127}");
     let stored_name_bytes = 128;
     let names_per_message: usize = 64 * 1024 / stored_name_bytes;
@@ -143,9 +152,11 @@ fn reactions_are_bounded_for_a_message_and_for_a_room() {
         s.state.reactions(&test_ns(), &test_room("r"), &message, Some(&test_user(&long_name(0))))
     };
     assert_eq!(reactions(&s, 0).counts, reactions(&s, 1).counts, "the oldest message keeps its counts");
-    assert!(reactions(&s, 0).mine.is_none(), "but loses its names to the 17th message");
+    let keeps_names = level >= level::KEPT_REACTORS;
+    assert_eq!(reactions(&s, 0).mine.is_some(), keeps_names);
     assert!(reactions(&s, 1).mine.is_some());
-    assert_eq!(s.react(&users[0], "r", messages[0], "0"), too_many, "a message without names accepts no reaction");
+    let is_refused = s.react(&users[0], "r", messages[0], "0") == too_many;
+    assert_eq!(is_refused, !keeps_names, "a message without names accepts no reaction");
 
     let newest = s.publish(&users[0], "r", "m").position;
     for emoji in 0..EMOJIS_PER_MESSAGE_MAX {
@@ -254,4 +265,23 @@ fn a_message_writes_the_same_rows_whatever_its_readers_have_marked() {
         s.state.kv().changed_keys()
     };
     assert_eq!(rows_written(10_000), rows_written(0));
+}
+
+#[test]
+fn an_edit_or_an_authors_deletion_is_not_an_erasure() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let waiting = |s: &StateTestDriver| DeletionKind::ALL.map(|kind| s.state.first_uncompacted(kind));
+    let ann = s.open_session_and_join("ann", "ann");
+    let [first, second] = ["1", "2"].map(|text| s.publish(&ann, "r", text).position);
+    assert_eq!(waiting(&s), [None, None]);
+
+    s.edit_message(&ann, "r", first, "one");
+    s.delete_message(&ann, "r", first);
+    assert_eq!(waiting(&s), [None, Some(TEST_START_TIME_MS)]);
+
+    s.stamp += 5;
+    s.apply(Command::DeleteEntries { ns: test_ns(), room: test_room("r"), entries: vec![second] });
+    assert_eq!(waiting(&s), [Some(TEST_START_TIME_MS + 5), Some(TEST_START_TIME_MS)]);
+    s.apply(Command::Compact);
+    assert_eq!(waiting(&s), [None, None]);
 }

@@ -48,6 +48,30 @@ fn an_idle_room_is_swept_when_its_history_expires() {
 }
 
 #[test]
+fn by_default_messages_stay_but_a_guests_visits_leave_nothing_after_a_week() {
+    let mut s = StateTestDriver::at_newest_level(|limits| *limits = Limits::default());
+    let alice = s.open_session("alice", "alice");
+    s.join(&alice, "team");
+    s.publish(&alice, "team", "kept");
+    s.publish(&alice, "team", "also kept");
+    let guest = s.try_open_session("guest", "guest-1", true).unwrap();
+    s.join(&guest, "team");
+    s.join(&guest, "visited");
+    s.apply(Command::Close(guest));
+
+    s.stamp += 7 * DAY_MS;
+    s.apply(Command::Noop);
+    assert_eq!(s.stale_rooms(), []);
+    s.stamp += 1;
+    s.apply(Command::Noop);
+    s.apply(Command::Sweep(s.stale_rooms()));
+    assert_eq!(s.history_texts("team"), ["kept", "also kept"]);
+    assert_eq!(s.state.room(&test_ns(), &test_room("visited")), None);
+    assert_eq!(s.rows_in_tables(&[table::FORMER_MEMBERS, table::LEAVE_INDEX, table::MEMBER_EVENTS]), 0);
+    assert_eq!(s.stale_rooms(), []);
+}
+
+#[test]
 fn a_replay_that_lacks_a_swept_message_is_refused_even_once_its_room_exists_again() {
     let AgedRooms { mut s, alice, before_last_words } = aged_rooms();
     s.apply(Command::Sweep(s.stale_rooms()));

@@ -29,8 +29,6 @@ const EVENT_PACKET = 2;
 const DRAIN_DELAY_MS = 3000;
 /** Longer than a client retries a message. */
 const MID_TTL_SECONDS = 120;
-/** moim's default `history.size`. */
-const HISTORY_SIZE = 1000;
 const ID_LENGTH = 11;
 
 const options = { full: { type: "boolean" }, "drain-window": { type: "string", default: String(DRAIN_WINDOW_MS) } };
@@ -61,8 +59,7 @@ const nextId = async () => (await redis.incr("id")).toString(36).padStart(ID_LEN
 /** Stores a message, and returns it with its id. */
 async function addToHistory(message) {
   const stored = { ...message, id: await nextId() };
-  const key = `history:${message.room}`;
-  await Promise.all([redis.rPush(key, JSON.stringify(stored)), redis.lTrim(key, -HISTORY_SIZE, -1)]);
+  await redis.rPush(`history:${message.room}`, JSON.stringify(stored));
   return stored;
 }
 
