@@ -51,8 +51,13 @@ pub use listener::{PeerApp, serve};
 #[doc(hidden)]
 pub use local::address_claims::yielded_refusal;
 pub(crate) use local::liveness::LivenessTracker;
+pub use local::snapshot_progress::SnapshotStage;
 pub use local::{ClusterView, LocalNode, liveness::Liveness};
-pub(crate) use local::{address_claims::AddressClaim, runtimes::StoreAndAppRuntimes};
+pub(crate) use local::{
+    address_claims::AddressClaim,
+    runtimes::StoreAndAppRuntimes,
+    snapshot_progress::{SNAPSHOT_PROGRESS_TIMEOUT, SnapshotReceiveProgress},
+};
 pub use protocol::{
     call::{BatchForwardResult, CallHandler, CallRequest, CallResponse, FromLeader, ProbeResponse},
     hello::Lane,

@@ -12,8 +12,8 @@
 //!   there is only one). Startup uses the older one if the newest and the checkpoint (the state on disk) are damaged.
 //! * Trailing entries stay behind each snapshot, so that a restarted node can catch up from the log alone.
 //! * Within limits of time and bytes, the log that a reachable node still needs is kept.
-//! * Within such limits, no snapshot is written while one is being sent, and the log after the sent one is kept.
-//!   Otherwise a slow node would never catch up, because each snapshot would be too old on arrival.
+//! * Within the limit of bytes, no snapshot is written while a transfer makes progress, and the log after the sent one
+//!   is kept. Otherwise a slow node would never catch up, because each snapshot would be too old on arrival.
 //! * A damaged snapshot is not sent forever. When a node rejects one, the file is verified, and rewritten if damaged.
 //! * No snapshot starts without enough free space, because it would fail and take the space that the log needs. The log
 //!   grows until there is space again, or until the disk runs low and the node compacts.
@@ -41,8 +41,8 @@ use crate::{
     tick::next_tick,
 };
 
-/// The log is not held for a snapshot transfer that takes longer than this.
-const SNAPSHOT_SEND_LOG_HOLD_MAX: Duration = Duration::from_secs(15 * 60);
+/// The log is not held for a snapshot transfer that has made no progress for this long.
+const SNAPSHOT_SEND_STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before a snapshot is requested again if the last request had no result.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -177,7 +177,7 @@ impl LogRetention {
         }
         let snapshot = files.map(|files| files.newest);
         let purged = metrics.purged.map(|id| id.index);
-        let is_sending_snapshot = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX).is_some();
+        let is_sending_snapshot = self.transfers.oldest_index(SNAPSHOT_SEND_STALL_TIMEOUT).is_some();
         // If the newest snapshot is damaged, startup applies the log after the older one, or else the whole log.
         let first_needed_by_startup = files.map(|files| files.older.map_or(0, |index| index + 1));
         let first_needed_entries = self.first_entries_that_peers_need().into_iter().chain(first_needed_by_startup);
@@ -207,7 +207,7 @@ impl LogRetention {
         let matched = reachable.filter_map(|(_, matched)| matched.map(|id| id.index));
         // Nodes that need purged entries are waiting for a snapshot, so `transfers` accounts for them.
         let catching_up_from_log = matched.filter(|index| purged.is_none_or(|purged| *index >= purged));
-        let receiving_snapshot = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX);
+        let receiving_snapshot = self.transfers.oldest_index(SNAPSHOT_SEND_STALL_TIMEOUT);
         catching_up_from_log.chain(receiving_snapshot).map(|last_index| last_index + 1).collect()
     }
 

@@ -13,6 +13,7 @@ mod decision;
 mod entry_ages;
 mod large_packet_check;
 mod sampler;
+mod snapshot_delay;
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -26,17 +27,18 @@ use self::{
     decision::{History, Sample},
     large_packet_check::LargePacketCheck,
     sampler::Sampler,
+    snapshot_delay::{SnapshotCatchUp, as_apply_stall, unexplained_stall},
 };
 use super::{
     leader_client::LeaderClient,
     limits::{DISK_STALL_AGE, PROBE_INTERVAL},
     raft_handle::RaftHandle,
 };
-pub use crate::net::{Stall, StallCause};
+pub use crate::net::{SnapshotStage, Stall, StallCause};
 use crate::{
     command::Position,
     machine::Replica,
-    net::{DurablePoint, ProgressReport},
+    net::{DurablePoint, OutgoingSnapshots, ProgressReport, SNAPSHOT_PROGRESS_TIMEOUT, SnapshotReceiveProgress},
     propose::Proposals,
     raft::NodeId,
     tick::next_tick,
@@ -55,7 +57,10 @@ const REPORTED_SKIPS_MAX: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
+    /// Omits a stall that a snapshot explains.
     pub stall: Option<Stall>,
+    /// Set while the node is catching up by snapshot.
+    pub snapshot: Option<SnapshotStage>,
     pub service: ServiceLevel,
     /// True if commits are slow on every node, so that clients gain nothing by moving.
     pub is_cluster_slow: bool,
@@ -79,6 +84,8 @@ pub(crate) struct ProgressMonitor {
     replica: Arc<Replica>,
     proposals: Arc<Proposals>,
     started: watch::Receiver<bool>,
+    incoming_snapshot: Arc<SnapshotReceiveProgress>,
+    outgoing_snapshots: Arc<OutgoingSnapshots>,
     large_packets: LargePacketCheck,
     latest: Mutex<Latest>,
 }
@@ -95,12 +102,16 @@ impl ProgressMonitor {
         replica: Arc<Replica>,
         proposals: Arc<Proposals>,
         started: watch::Receiver<bool>,
+        incoming_snapshot: Arc<SnapshotReceiveProgress>,
+        outgoing_snapshots: Arc<OutgoingSnapshots>,
     ) -> Self {
         Self {
             consensus,
             replica,
             proposals,
             started,
+            incoming_snapshot,
+            outgoing_snapshots,
             large_packets: LargePacketCheck::default(),
             latest: Mutex::default(),
         }
@@ -147,6 +158,7 @@ impl ProgressMonitor {
     async fn run_sampling(&self) {
         let mut sampler = Sampler::new();
         let mut history = History::default();
+        let mut catch_up = SnapshotCatchUp::default();
         let mut logged_stall = None;
         loop {
             let before = Instant::now();
@@ -157,15 +169,16 @@ impl ProgressMonitor {
             }
             let has_started = self.has_started();
             let sample = sampler.sample(self, has_started);
-            let (next_history, progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
+            let (next_history, mut progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
             history = next_history;
+            let reported_stall = self.attribute_to_snapshots(&mut progress, &mut catch_up);
             log_stall_change(&mut logged_stall, &progress, history.has_recovered());
 
             let report = ProgressReport {
                 skipped: self.skipped_ranges(),
                 term: sampler.term(),
                 ages: sample.ages,
-                stall: progress.stall.clone(),
+                stall: reported_stall,
                 is_degraded: history.is_degraded(),
                 has_released_clients: progress.service == ServiceLevel::Release,
                 has_started,
@@ -175,6 +188,20 @@ impl ProgressMonitor {
             self.record_follower_acks();
             self.sync_idle_log(&sample);
         }
+    }
+
+    /// Replaces a stall that a snapshot explains by the snapshot's stage. Returns the stall to report to other nodes.
+    fn attribute_to_snapshots(&self, progress: &mut Progress, catch_up: &mut SnapshotCatchUp) -> Option<Stall> {
+        let now = Instant::now();
+        let applied = *self.replica.applied().borrow();
+        let transfer = self.incoming_snapshot.stage(applied, now);
+        progress.snapshot = catch_up.stage(transfer, applied, progress.stall.is_some(), now);
+
+        let stall = progress.stall.take()?;
+        let receivers = self.outgoing_snapshots.receivers(SNAPSHOT_PROGRESS_TIMEOUT);
+        let receivers = receivers.into_iter().filter_map(|id| Some(self.consensus.member_by_id(id)?.name));
+        progress.stall = unexplained_stall(&stall, progress.snapshot, &Vec::from_iter(receivers));
+        Some(progress.stall.clone().unwrap_or_else(|| as_apply_stall(&stall)))
     }
 
     /// True once this process has started in its cluster. Unlike `started`, it stays true between incarnations.

@@ -12,7 +12,7 @@ use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{election::Election, progress::ProgressMonitor, raft_handle::RaftHandle, rollback::RollbackCheck};
 use crate::{
-    disk::space::ReserveGuard,
+    disk::{snapshot::Snapshots, space::ReserveGuard},
     error::{Error, Result},
     machine::StateMachine,
     net::{Consensus, DurablePoint, ProgressReport, RaftConsensus, SnapshotFile},
@@ -31,6 +31,7 @@ pub(crate) struct RaftRequestFilter {
     pub election: Arc<Election>,
     pub rollback: Arc<RollbackCheck>,
     pub progress: Arc<ProgressMonitor>,
+    pub snapshots: Snapshots,
 }
 
 impl RaftRequestFilter {
@@ -122,6 +123,10 @@ impl Consensus for RaftRequestFilter {
     fn release_disk_reserve(&self) -> BoxFuture<'_, Option<ReserveGuard>> {
         let space = self.consensus.space.clone();
         spawn_blocking(move || space.release_reserve()).map(|released| released.ok()).boxed()
+    }
+
+    fn stored_snapshot_bytes(&self) -> u64 {
+        self.snapshots.total_bytes()
     }
 
     fn progress(&self, requester: NodeId, durable: DurablePoint) -> Option<ProgressReport> {

@@ -114,6 +114,11 @@ impl DiskCapacity {
     pub fn headroom_bytes(&self) -> u64 {
         (self.bytes / DISK_HEADROOM_DIVISOR).clamp(DISK_HEADROOM_BYTES_MIN, DISK_HEADROOM_BYTES_MAX)
     }
+
+    /// How much must be freed before `bytes` fit, with headroom for other files.
+    pub fn missing_bytes(&self, bytes: u64) -> u64 {
+        bytes.saturating_add(self.headroom_bytes()).saturating_sub(self.free_bytes)
+    }
 }
 
 /// Checks that `bytes` fit on the disk, with headroom for other files.
@@ -124,7 +129,7 @@ pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
     let Some(disk) = DiskCapacity::of(dir) else { return Ok(()) };
     let left = disk.free_bytes;
     let headroom = disk.headroom_bytes();
-    if left >= bytes.saturating_add(headroom) {
+    if disk.missing_bytes(bytes) == 0 {
         return Ok(());
     }
     Err(Error::unavailable(format!(

@@ -41,6 +41,7 @@ pub use crate::aliases::disk_snapshot::*;
 /// The newest file, and the previous one in case the newest is damaged. The log reaches back to the older one (see
 /// `cluster::log_retention`).
 const SNAPSHOTS_KEPT: usize = 2;
+const UNNAMED_SNAPSHOT_FILE: &str = "backup.tmp";
 
 #[derive(Clone, Debug)]
 pub struct Snapshots {
@@ -86,7 +87,7 @@ impl Snapshots {
         pairs: impl Iterator<Item = Result<(B, B)>>,
         point: &AppliedPoint,
     ) -> Result<[SnapshotReader; 2]> {
-        let path = self.dir.join("backup.tmp");
+        let path = self.dir.join(UNNAMED_SNAPSHOT_FILE);
         let readers = write_snapshot_file(&path, point, |file| push_pairs(pairs, file))
             .and_then(|()| Ok([SnapshotReader::open(&path)?, SnapshotReader::open(&path)?]));
         disk::remove_file_if_exists(&path).and(readers)
@@ -149,6 +150,16 @@ impl Snapshots {
             [] => self.dir.join(SNAPSHOT_QUARANTINE_FILE).exists(),
             files => !files.iter().any(is_intact),
         }
+    }
+
+    /// Size of the complete files.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.oldest_first().iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
+    }
+
+    /// How much [`Snapshots::write_unnamed`] has written, while it runs.
+    pub(crate) fn unnamed_bytes(&self) -> Option<u64> {
+        self.dir.join(UNNAMED_SNAPSHOT_FILE).metadata().ok().map(|file| file.len())
     }
 
     pub fn newest_first(&self) -> Vec<PathBuf> {

@@ -153,7 +153,7 @@ impl Store {
     }
 
     async fn explain_catch_up_delay(&self) -> Option<String> {
-        let snapshot_progress = self.snapshot_receive_progress();
+        let snapshot_progress = self.progress().snapshot.map(|stage| stage.to_string());
         let leader_note = self.leader_note_on_this_node().await;
         match snapshot_progress.or(leader_note) {
             Some(why) => Some(why),
@@ -215,11 +215,6 @@ impl Store {
         let advice = "If the other nodes are running, check that they can reach this address: --advertise-peer, \
             --peer, firewalls";
         Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{failures}. {advice}")))
-    }
-
-    fn snapshot_receive_progress(&self) -> Option<String> {
-        let percent = self.0.local.snapshot_progress.percent()?;
-        Some(format!("it is receiving a snapshot from the cluster ({percent} % done)"))
     }
 
     /// The remark on this node in the leader's member list, if it is a voter. A learner's has its own status field.

@@ -521,7 +521,10 @@ async fn a_snapshot_is_refused_without_enough_free_space() {
     let sending = client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never_cancelled, default_rpc_option());
     let sent = timeout(WAIT_TIMEOUT, sending).await;
     let error = sent.expect("the refusal comes before the transfer").unwrap_err();
-    assert!(error.to_string().contains("not accepted: it may take 8388608 MiB"), "{error}");
+    assert!(
+        error.to_string().contains("not accepted: it needs a snapshot from the cluster, but its disk lacks"),
+        "{error}"
+    );
     assert_eq!((count_incoming_snapshots(&b), b.raft.installed.lock().unwrap().len()), (0, 0));
 }
 

@@ -159,7 +159,7 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
 
     let cut_off_for = if is_cut_off { history.episode.since_first_cut } else { Duration::ZERO };
     let service = history.service_level();
-    (history, Progress { stall, service, is_cluster_slow, cut_off_for })
+    (history, Progress { stall, snapshot: None, service, is_cluster_slow, cut_off_for })
 }
 
 impl Sample {

@@ -31,7 +31,7 @@ const CURRENT_SLED_POINTER_FILE: &str = "CURRENT";
 const REBUILDING_POINTER: &str = "rebuilding";
 const UNUSABLE_SLED_MARKER_FILE: &str = "unusable";
 /// The disk space that a rebuild needs, as a multiple of the state's size. It covers sled's padding and the journal.
-const REBUILD_SPACE_FACTOR: u64 = 2;
+pub const REBUILD_SPACE_FACTOR: u64 = 2;
 
 /// Opens the current checkpoint, rebuilds it if a snapshot is newer, or creates an empty one if neither exists.
 pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {

@@ -30,7 +30,7 @@ use crate::{
         self,
         kv::{Kv, Overlay},
         quarantine,
-        snapshot::{SnapshotReader, Snapshots},
+        snapshot::{SnapshotReader, Snapshots, verify_snapshot},
     },
     error::{Error, Result},
     fail,
@@ -351,10 +351,11 @@ impl CheckpointWriter {
     /// state from the snapshot. The old directory stays until [`CheckpointJob::Retire`].
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedCheckpoint> {
         let dir = self.current.parent().to_path_buf();
+        let added_early = self.replace_snapshots_if_space_is_short(file, expected)?;
         let built = state_directory::build_sled_from_snapshot(
             &dir,
             Some(&self.current.path),
-            file,
+            added_early.as_deref().unwrap_or(file),
             &self.health.write_heartbeat,
         )?;
         let point = built.point.clone().expect("a snapshot has a point");
@@ -364,7 +365,7 @@ impl CheckpointWriter {
             disk::remove_dir_if_exists(&path)?;
             return Err(Error::refused("the snapshot's log position differs from the one offered"));
         }
-        let snapshot_file = self.snapshots.add_received(file, &point)?;
+        let snapshot_file = added_early.map_or_else(|| self.snapshots.add_received(file, &point), Ok)?;
         fail::point("install-before-current")?;
         state_directory::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
@@ -381,6 +382,19 @@ impl CheckpointWriter {
         self.set_verified(estimated_bytes);
         tracing::info!(file = %snapshot_file.display(), "installed a snapshot");
         Ok(LoadedCheckpoint { kv: Kv::backed_by_checkpoint(self.reader.clone(), point.sum()), point: Some(point) })
+    }
+
+    /// Frees the space of the old snapshots if the checkpoint to be built from `file` may need it. The received file
+    /// takes their place first, so that the node always has a snapshot. Returns its new path in that case.
+    fn replace_snapshots_if_space_is_short(&self, file: &Path, expected: Option<WireLogId>) -> Result<Option<PathBuf>> {
+        let bytes = file.metadata().map_or(0, |file| file.len());
+        if disk::check_free_space(self.snapshots.dir(), state_directory::REBUILD_SPACE_FACTOR * bytes).is_ok() {
+            return Ok(None);
+        }
+        self.health.write_heartbeat.run_unwatched(|| verify_snapshot(file, expected))?;
+        let added = self.snapshots.add_received(file, SnapshotReader::open(file)?.point())?;
+        self.snapshots.remove_all_but_newest()?;
+        Ok(Some(added))
     }
 }
 

@@ -6,8 +6,8 @@
 //! broken transfer is retried and openraft learns of a finished one slightly late.
 //!
 //! A *transfer* is a series of *attempts* to one node. It ends when a snapshot arrives, or when no attempt follows
-//! within the linger time. It is timed from its first attempt, so endless retries hold the log no longer than one slow
-//! attempt would.
+//! within the linger time. It makes *progress* when an attempt gets further than all earlier ones with that snapshot.
+//! Only progress restarts its timeout, so a slow transfer holds the log until it ends, and endless retries do not.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,7 +38,10 @@ struct SnapshotSendAttempt {
     target: NodeId,
     /// Last index covered by the snapshot.
     index: u64,
-    transfer_began: Instant,
+    /// How far the transfer has come with this snapshot, in any attempt.
+    furthest: u64,
+    /// When the transfer last made progress, or else when it began.
+    progressed_at: Instant,
     ended: Option<Instant>,
     arrived: bool,
 }
@@ -55,9 +58,16 @@ impl OutgoingSnapshots {
         RunningTransfer { transfers: Arc::clone(self), attempt_id }
     }
 
-    /// The index of the oldest snapshot being sent, or just sent. Transfers older than `timeout` do not count.
+    /// The index of the oldest snapshot being sent, or just sent. One without progress for `timeout` does not count.
     pub fn oldest_index(&self, timeout: Duration) -> Option<u64> {
         self.0.lock().oldest_index(timeout, Instant::now())
+    }
+
+    /// The nodes whose transfers have made progress within `timeout`.
+    pub(crate) fn receivers(&self, timeout: Duration) -> Vec<NodeId> {
+        let mut state = self.0.lock();
+        let started = state.progressing(timeout, Instant::now()).filter(|attempt| attempt.furthest > 0);
+        started.map(|attempt| attempt.target).collect()
     }
 
     /// The last index of a snapshot that was unreadable, or that its receiver rejected. It is returned only once.
@@ -76,11 +86,30 @@ impl OutgoingSnapshotsState {
     fn begin_attempt(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
         self.forget_attempts_past_linger(now);
         let replaced = self.attempts.extract_if(.., |attempt| attempt.target == target && !attempt.arrived);
-        let transfer_began = replaced.map(|attempt| attempt.transfer_began).min().unwrap_or(now);
+        let previous = replaced.last();
+        let progressed_at = previous.as_ref().map_or(now, |attempt| attempt.progressed_at);
+        let furthest = previous.filter(|attempt| attempt.index == index).map_or(0, |attempt| attempt.furthest);
         self.last_attempt_id += 1;
         let id = self.last_attempt_id;
-        self.attempts.push(SnapshotSendAttempt { id, target, index, transfer_began, ended: None, arrived: false });
+        self.attempts.push(SnapshotSendAttempt {
+            id,
+            target,
+            index,
+            furthest,
+            progressed_at,
+            ended: None,
+            arrived: false,
+        });
         id
+    }
+
+    fn record_progress(&mut self, id: u64, reached: u64, now: Instant) {
+        if let Some(attempt) = self.attempt_mut(id)
+            && reached > attempt.furthest
+        {
+            attempt.furthest = reached;
+            attempt.progressed_at = now;
+        }
     }
 
     fn end_attempt(&mut self, id: u64, now: Instant) {
@@ -99,11 +128,13 @@ impl OutgoingSnapshotsState {
             .retain(|attempt| attempt.ended.is_none_or(|at| now.duration_since(at) < SNAPSHOT_TRANSFER_LINGER));
     }
 
-    fn oldest_index(&mut self, timeout: Duration, now: Instant) -> Option<u64> {
+    fn progressing(&mut self, timeout: Duration, now: Instant) -> impl Iterator<Item = &SnapshotSendAttempt> {
         self.forget_attempts_past_linger(now);
-        let within_timeout =
-            self.attempts.iter().filter(|attempt| now.duration_since(attempt.transfer_began) < timeout);
-        within_timeout.map(|attempt| attempt.index).min()
+        self.attempts.iter().filter(move |attempt| now.duration_since(attempt.progressed_at) < timeout)
+    }
+
+    fn oldest_index(&mut self, timeout: Duration, now: Instant) -> Option<u64> {
+        self.progressing(timeout, now).map(|attempt| attempt.index).min()
     }
 
     /// Reserves bandwidth for `bytes`, and returns when they may be sent.
@@ -115,6 +146,15 @@ impl OutgoingSnapshotsState {
 }
 
 impl RunningTransfer {
+    pub(super) async fn throttle(&self, bytes: u64) {
+        self.transfers.throttle(bytes).await;
+    }
+
+    /// Records how far this attempt has come: the offset in the file, or more while the receiver installs it.
+    pub(super) fn record_progress(&self, reached: u64) {
+        self.transfers.0.lock().record_progress(self.attempt_id, reached, Instant::now());
+    }
+
     /// Records that the snapshot has arrived, so that the next one to this node counts as a new transfer.
     pub fn mark_arrived(self) {
         if let Some(attempt) = self.transfers.0.lock().attempt_mut(self.attempt_id) {
@@ -186,6 +226,25 @@ mod tests {
         assert_eq!(state.oldest_index(TIMEOUT, now), None, "the retries have used up the timeout");
         state.begin_attempt(NODE_B, 8, now);
         assert_eq!(state.oldest_index(TIMEOUT, now), Some(8), "a transfer to another node is timed separately");
+    }
+
+    #[test]
+    fn a_transfer_holds_the_log_for_as_long_as_it_gets_further() {
+        let mut state = OutgoingSnapshotsState::default();
+        let mut now = Instant::now();
+        let slow = state.begin_attempt(NODE_A, 7, now);
+        for offset in 1..=100 {
+            now += TIMEOUT / 2;
+            state.record_progress(slow, offset, now);
+        }
+        assert_eq!(state.oldest_index(TIMEOUT, now), Some(7));
+
+        let retry = state.begin_attempt(NODE_A, 7, now);
+        now += TIMEOUT;
+        state.record_progress(retry, 100, now);
+        assert_eq!(state.oldest_index(TIMEOUT, now), None, "sending the same bytes again is no progress");
+        state.record_progress(retry, 101, now);
+        assert_eq!(state.oldest_index(TIMEOUT, now), Some(7));
     }
 
     #[test]

@@ -346,7 +346,7 @@ impl PeerClient {
             vote,
             &snapshot.meta,
             &snapshot.snapshot,
-            &self.transfers,
+            &running,
             step_timeout,
         ))
         .await;

@@ -42,6 +42,10 @@ pub trait Consensus: Send + Sync + 'static {
     fn release_disk_reserve(&self) -> BoxFuture<'_, Option<ReserveGuard>> {
         Box::pin(async { None })
     }
+    /// Size of the node's snapshot files, which an installation deletes first if space is short. Blocks.
+    fn stored_snapshot_bytes(&self) -> u64 {
+        0
+    }
 }
 
 pub struct RaftConsensus<SM: RaftStateMachine<TypeConfig>> {

@@ -53,8 +53,10 @@ impl IncomingSnapshot {
         Ok(Self { path, file })
     }
 
+    /// Syncs and renames the complete file. Blocks.
     pub fn finish(self) -> Result<SnapshotFile> {
         static NEXT_SNAPSHOT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
+        self.file.sync_all().map_err(|e| Error::fatal(format!("cannot sync {}: {e}", self.path.display())))?;
         let number = NEXT_SNAPSHOT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = self.path.with_file_name(format!("incoming-{number}.tmp"));
         fs::rename(&self.path, &path)
@@ -79,6 +81,13 @@ pub(crate) fn remove_stale_snapshots(dir: &Path, applied: u64) -> io::Result<()>
 /// Deletes a partial snapshot that the state has overtaken. This is safe while the node runs.
 pub(crate) fn remove_outdated_partial_snapshot(dir: &Path, applied: u64) -> io::Result<()> {
     remove_matching_files(dir, |name| partial_snapshot_last_index(name).is_some_and(|index| index <= applied))
+}
+
+/// Size of the partial file, if there is one. The next transfer either continues or deletes it.
+pub(super) fn partial_snapshot_bytes(dir: &Path) -> u64 {
+    let files = fs::read_dir(dir).into_iter().flatten().flatten();
+    let partial = files.filter(|file| file.file_name().to_string_lossy().starts_with(PARTIAL_SNAPSHOT_PREFIX));
+    partial.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
 }
 
 fn partial_snapshot_last_index(name: &str) -> Option<u64> {

@@ -11,7 +11,7 @@
 //! restart, until a different snapshot is offered. If the same one is offered again and the sender's file begins with
 //! the same bytes, the transfer resumes there.
 //!
-//! Neither side holds more than one chunk in memory. The sender obeys the rate limit of [`OutgoingSnapshots`], and TCP
+//! Neither side holds more than one chunk in memory. The sender obeys the rate limit of `outgoing_snapshots`, and TCP
 //! backpressure slows it to the receiver's speed. The receiver accepts one snapshot at a time, from the newest leader,
 //! and installs it only when it is complete, checked and synced.
 
@@ -27,15 +27,15 @@ use tokio::{
 };
 
 use super::{
-    outgoing_snapshots::OutgoingSnapshots,
+    outgoing_snapshots::{RunningTransfer, SNAPSHOT_BYTES_PER_SECOND},
     raft_rpc_handler::Consensus,
-    snapshot_file::{IncomingSnapshot, SnapshotFile},
+    snapshot_file::{IncomingSnapshot, SnapshotFile, partial_snapshot_bytes},
 };
 use crate::{
-    disk::check_free_space,
+    disk::DiskCapacity,
     error::{Error, Result},
     net::{
-        local::snapshot_progress::{SnapshotProgressGuard, SnapshotReceiveProgress},
+        local::snapshot_progress::{SnapshotProgressGuard, SnapshotReceiveProgress, SnapshotStage},
         protocol::frame,
         transport::stream::PeerStream,
     },
@@ -90,7 +90,7 @@ pub(crate) async fn send_snapshot_file(
     vote: &Vote,
     meta: &SnapshotMeta,
     file: &SnapshotFile,
-    transfers: &OutgoingSnapshots,
+    transfer: &RunningTransfer,
     step_timeout: Duration,
 ) -> Result<Vote> {
     let read_error = |e: io::Error| snapshot_file_error("read", &file.path, &e);
@@ -98,7 +98,8 @@ pub(crate) async fn send_snapshot_file(
     let len = source.metadata().map_err(read_error)?.len();
     let offer = SnapshotTransferMessage::Offer { vote: vote.into(), meta: meta.into(), len };
     write_snapshot_message(stream, &offer, step_timeout).await?;
-    let ResumePoint { mut offset, mut crc } = match read_snapshot_message(stream, step_timeout).await? {
+    let have_timeout = step_timeout + checksum_timeout(len);
+    let ResumePoint { mut offset, mut crc } = match read_snapshot_message(stream, have_timeout).await? {
         SnapshotTransferMessage::Have { bytes, crc } => {
             find_resume_point(&mut source, len, bytes, crc).await.map_err(read_error)?
         }
@@ -116,17 +117,28 @@ pub(crate) async fn send_snapshot_file(
         let chunk = run_blocking(read_chunk).await.map_err(read_error)?;
         crc.update(&chunk);
         offset += chunk.len() as u64;
-        transfers.throttle(chunk.len() as u64).await;
+        transfer.throttle(chunk.len() as u64).await;
         write_snapshot_message(stream, &SnapshotTransferMessage::Chunk(chunk.into()), step_timeout).await?;
+        transfer.record_progress(offset);
     }
     write_snapshot_message(stream, &SnapshotTransferMessage::End { crc: crc.finalize() }, step_timeout).await?;
-    wait_until_installed(stream, step_timeout).await
+    wait_until_installed(stream, transfer, len, step_timeout).await
 }
 
-async fn wait_until_installed(stream: &mut PeerStream, step_timeout: Duration) -> Result<Vote> {
+/// Each keepalive counts as progress beyond the file's `len`.
+async fn wait_until_installed(
+    stream: &mut PeerStream,
+    transfer: &RunningTransfer,
+    len: u64,
+    step_timeout: Duration,
+) -> Result<Vote> {
+    let mut keepalives = 0;
     loop {
         match read_snapshot_message(stream, step_timeout).await? {
-            SnapshotTransferMessage::Installing => {}
+            SnapshotTransferMessage::Installing => {
+                keepalives += 1;
+                transfer.record_progress(len + keepalives);
+            }
             SnapshotTransferMessage::Installed { vote } => return Ok(vote.into()),
             SnapshotTransferMessage::Failed(why) => {
                 return Err(Error::refused(format!("the snapshot was not installed: {why}")));
@@ -157,6 +169,11 @@ async fn find_resume_point(
     let crc = run_blocking(move || file_prefix_checksum(&file, received_bytes)).await?;
     let is_same_prefix = crc.clone().finalize() == received_crc;
     Ok(if is_same_prefix { ResumePoint { offset: received_bytes, crc } } else { ResumePoint::default() })
+}
+
+/// The additional time that the other side gets to read this many bytes for their checksum.
+fn checksum_timeout(bytes: u64) -> Duration {
+    Duration::from_secs(bytes / SNAPSHOT_BYTES_PER_SECOND)
 }
 
 fn file_prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
@@ -250,12 +267,15 @@ impl SnapshotReceiver {
     ) -> Result<Vote> {
         let mut newest = self.newest_offer.subscribe();
         let _lock = self.transfer_lock.lock().await;
-        let progress = self.progress.begin();
+        let progress = self.progress.begin(meta.last.map_or(0, |id| id.index));
         let _released_reserve = consensus.release_disk_reserve().await;
-        // The disk must fit the snapshot twice: the file, and the checkpoint built from it next to the current one. A
-        // failed installation would stop the node.
-        check_free_space(dir, len.saturating_mul(2))
-            .map_err(|e| Error::refused(format!("a snapshot was not accepted: {}", e.why())))?;
+        // Refuse in time, because a failed installation would stop the node.
+        let needed_bytes = bytes_to_install(len, partial_snapshot_bytes(dir), consensus.stored_snapshot_bytes());
+        if let Some(missing_bytes @ 1..) = DiskCapacity::of(dir).map(|disk| disk.missing_bytes(needed_bytes)) {
+            let refusal = SnapshotStage::NoSpace { missing_bytes };
+            progress.set_stage(refusal);
+            return Err(Error::refused(format!("a snapshot was not accepted: {refusal}")));
+        }
         let incoming = IncomingSnapshot::open(dir, &meta, len)?;
         let meta = meta.try_into()?;
         tokio::select! {
@@ -265,9 +285,19 @@ impl SnapshotReceiver {
             }
         }
 
-        let install = consensus.install(vote.into(), meta, incoming.finish()?);
-        install_with_keepalives(stream, install).await
+        progress.set_stage(SnapshotStage::Installing);
+        let install = async {
+            let file = run_blocking(move || Ok(incoming.finish())).await.map_err(Error::fatal)??;
+            consensus.install(vote.into(), meta, file).await
+        };
+        install_with_keepalives(stream, Box::pin(install)).await
     }
+}
+
+/// The free space that a snapshot of `len` bytes needs: for the rest of its file, and for the checkpoint that is built
+/// from it beside the current one. The checkpoint can take the place of the node's old snapshots.
+fn bytes_to_install(len: u64, partial_bytes: u64, old_snapshot_bytes: u64) -> u64 {
+    len.saturating_add(len.saturating_sub(old_snapshot_bytes)).saturating_sub(partial_bytes)
 }
 
 async fn install_with_keepalives(stream: &mut PeerStream, mut install: BoxFuture<'_, Result<Vote>>) -> Result<Vote> {
@@ -298,7 +328,7 @@ async fn receive_snapshot_file(
     file.set_len(written).map_err(write_error)?;
 
     loop {
-        progress.set_progress(written, len);
+        progress.set_stage(SnapshotStage::Receiving { bytes: written, size: len });
         match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
             SnapshotTransferMessage::Chunk(chunk) => {
                 let at = written;
@@ -315,7 +345,7 @@ async fn receive_snapshot_file(
                 if !is_intact {
                     return Err(incoming.discard("the snapshot is damaged: length or checksum differ"));
                 }
-                return run_blocking(move || file.sync_all()).await.map_err(write_error);
+                return Ok(());
             }
             _ => return Err(snapshot_protocol_error()),
         }
@@ -325,7 +355,7 @@ async fn receive_snapshot_file(
 async fn negotiate_resume_point(stream: &mut PeerStream, kept: ResumePoint) -> Result<ResumePoint> {
     let have = SnapshotTransferMessage::Have { bytes: kept.offset, crc: kept.crc.clone().finalize() };
     write_snapshot_message(stream, &have, SNAPSHOT_IDLE_TIMEOUT).await?;
-    match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
+    match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT + checksum_timeout(kept.offset)).await? {
         SnapshotTransferMessage::From { offset } if offset == kept.offset => Ok(kept),
         SnapshotTransferMessage::From { offset: 0 } => Ok(ResumePoint::default()),
         _ => Err(snapshot_protocol_error()),
@@ -390,7 +420,7 @@ mod tests {
         sender.shutdown().await.unwrap();
         let incoming = IncomingSnapshot::open(temp.path(), &snapshot_meta_at(9), len).unwrap();
         let result =
-            receive_snapshot_file(&mut receiver, &incoming, len, &SnapshotReceiveProgress::default().begin()).await;
+            receive_snapshot_file(&mut receiver, &incoming, len, &SnapshotReceiveProgress::default().begin(9)).await;
         let must_keep_file = matches!(result, Ok(()) | Err(Error::Unavailable(_)));
         let bytes = fs::read(&incoming.path);
         assert!(bytes.is_ok() || !must_keep_file, "a complete or interrupted transfer keeps its file");
@@ -402,6 +432,14 @@ mod tests {
             last: Some(crate::wire::WireLogId { term: 1, node: 1, index }),
             ..(&SnapshotMeta::default()).into()
         }
+    }
+
+    #[test]
+    fn a_partial_file_and_old_snapshots_reduce_the_space_that_is_needed() {
+        assert_eq!(bytes_to_install(100, 0, 0), 200);
+        assert_eq!(bytes_to_install(100, 60, 0), 140);
+        assert_eq!(bytes_to_install(100, 0, 70), 130);
+        assert_eq!(bytes_to_install(100, 0, 500), 100, "old snapshots stay until the new one has arrived");
     }
 
     #[tokio::test]

@@ -141,8 +141,14 @@ impl StartedRaftParts {
         let leader = LeaderClient { consensus: consensus.clone(), peers: peers.clone() };
         let clock = Arc::new(Clock::new(node, consensus.clone(), peers.clone(), replica.clone()));
         let divergence = Arc::new(DivergenceChecker::new(node, consensus.clone(), peers.clone(), replica.clone()));
-        let progress =
-            Arc::new(ProgressMonitor::new(consensus.clone(), replica.clone(), proposals.clone(), started.clone()));
+        let progress = Arc::new(ProgressMonitor::new(
+            consensus.clone(),
+            replica.clone(),
+            proposals.clone(),
+            started.clone(),
+            local.snapshot_progress.clone(),
+            network.transfers(),
+        ));
         let rollback = Arc::new(RollbackCheck::new(local.clone(), consensus.clone(), replica.clone()));
         let leadership = Arc::new(Leadership {
             local: local.clone(),
@@ -175,6 +181,7 @@ impl StartedRaftParts {
             election: election.clone(),
             rollback: rollback.clone(),
             progress: progress.clone(),
+            snapshots: self.snapshots.clone(),
         });
         let formation = Arc::new(Formation::new(local.clone(), peers.clone(), raft_filter.clone(), config.expect));
         ClusterParts {
