@@ -37,6 +37,8 @@ pub(crate) use self::common::{
     forgotten_nodes::ForgottenNode,
     size_limits::{PROFILES_PER_REQUEST_MAX, checked_profile},
 };
+#[cfg(feature = "cli")]
+pub(crate) use self::monitoring::operation_list::OperationList;
 #[doc(hidden)]
 pub use self::{
     api_description::route::Route,

@@ -13,6 +13,7 @@
 //! | `compaction` | requests a compaction after a deletion |
 //! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
 //! | `last_backup` | remembers when the cluster was last backed up |
+//! | `operations` | tracks the admin requests that take long, and their progress |
 //! | `name_resolution` | refreshes and saves resolved DNS names, and reports failing lookups |
 //! | `webhook` | posts the cluster's events to the application |
 //! | [`drain`] | takes the node out of service without losing an ack |
@@ -28,6 +29,7 @@ mod event_maintenance;
 mod last_backup;
 pub(crate) mod loaded_settings;
 mod name_resolution;
+pub(crate) mod operations;
 pub(crate) mod peer_address;
 pub(crate) mod ports;
 pub(crate) mod queue_ages;
@@ -46,8 +48,8 @@ use tokio::sync::Semaphore;
 pub(crate) use self::config_summary::config_warnings;
 pub use self::{config_summary::config_summary, loaded_settings::check_config_and_files};
 use self::{
-    drain::Drainer, last_backup::LastBackup, service_monitor::ServiceMonitor, settings_check::AccessSettingsChecker,
-    upgrade::InPlaceUpgradeState, webhook::Webhook,
+    drain::Drainer, last_backup::LastBackup, operations::Operations, service_monitor::ServiceMonitor,
+    settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState, webhook::Webhook,
 };
 use crate::{
     auth::operators::Operators,
@@ -96,6 +98,7 @@ pub struct Node {
     pub timeline: ClusterTimeline,
     pub(crate) disk_usage: DiskUsageReader,
     pub(crate) last_backup: LastBackup,
+    pub(crate) operations: Operations,
     pub upgrade: InPlaceUpgradeState,
     /// Certificates of the ports that have one.
     pub certificates: Vec<PortCertificateExpiry>,

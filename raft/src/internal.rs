@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 
 use crate::{
     Feeds, NodeId, Result, Store, StoreConfig,
-    backup::{ExportSelection, ExportSource, SurvivingNode},
+    backup::{Backup, ExportSelection, ExportSource, SurvivingNode},
     command::{EntryHead, ExportRecord, MessageChange, Mute, Namespace, Position, Room, Sid, TokenTimes, User},
     raft::Peer,
     resolver,
@@ -162,6 +162,22 @@ pub fn needs_profile_from_token(
 
 pub fn has_level_21_records(source: &ExportSource) -> Result<bool> {
     source.has_level_21_records()
+}
+
+pub fn backup_snapshot_bytes(store: &Store) -> Option<u64> {
+    store.backup_snapshot_bytes()
+}
+
+pub fn backup_size_bytes(backup: &Backup) -> u64 {
+    backup.size_bytes()
+}
+
+pub fn backup_read_offset(backup: &Backup) -> u64 {
+    backup.read_offset()
+}
+
+pub fn export_read_bytes(source: &ExportSource) -> u64 {
+    source.read_bytes()
 }
 
 pub fn is_import_incomplete(state: &State, ns: &Namespace, room: &Room) -> bool {

@@ -6,6 +6,7 @@ mod empty_values;
 pub mod entity_tags;
 pub mod forgotten_nodes;
 pub mod handler_schemas;
+pub mod long_running;
 pub mod mutation_helpers;
 pub mod request_response;
 pub mod requirement;

@@ -1,6 +1,7 @@
 //! The admin port: its listener, its router, and the guards that a request passes before its handler.
 
 mod access_control;
+mod change_tasks;
 mod connection_limit;
 mod dot_name_rewrite;
 pub mod listener;

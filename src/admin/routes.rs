@@ -15,7 +15,7 @@ use super::{
         requirement::Requirement,
     },
     events::{emit, event_stream, webhook, worker_link},
-    monitoring::{client_count_history, dashboard_page_and_cors, deploy_summary, status},
+    monitoring::{client_count_history, dashboard_page_and_cors, deploy_summary, operation_list, status},
     nodes::{cluster_membership, node_actions},
     rooms::{
         direct_messages, import, message_edit, messages, namespace_queries, push_queries, record_import, room_data,
@@ -131,6 +131,8 @@ pub static ROUTES: &[Route] = &[
     mutating_route(Operate, POST, "/v1/compact", &[], "Removes deleted data from the files of all nodes.", || post_route_with_schemas(compaction::compact)),
     read_route(Monitor, "/v1/compact", &["consistency"], "Progress of the last compaction on each node.",
         || get_route_with_schemas(compaction::get_compaction)).needs(Requirement::Membership),
+    read_route(Read, "/v1/operations", &["consistency"], "Progress of the deletions, backups and snapshots that this node is running.",
+        || get_route_with_schemas(operation_list::list_operations)),
     read_route(Read, "/v1/webhook", &["consistency"], "The webhook backlog, with its oldest event.",
         || get_route_with_schemas(webhook::get_webhook_backlog)),
     mutating_route(Operate, POST, "/v1/webhook/skip", &[], "Drops the oldest event of the webhook's backlog; the backend gets a gap.",

@@ -6,6 +6,7 @@ mod args;
 mod cluster_poller;
 mod cluster_status;
 mod local_node;
+mod long_request;
 mod target;
 
 use std::{fmt, time::Duration};
@@ -28,7 +29,7 @@ pub use self::{
 use super::{
     CliError,
     http_request::{
-        DownloadTimeouts, HttpRequestOptions, download_body,
+        HttpRequestOptions,
         endpoint::{Endpoint, Failover},
         fetch_http_with_options,
         server_sent_events::{self, ServerSentEvent},
@@ -41,10 +42,6 @@ use crate::node::upgrade::{FullNodePlan, UPGRADE_START_TIMEOUT};
 const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A membership change may need a leadership transfer first.
 const CHANGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// A deletion may scan all rooms.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(3600);
-/// For the probe before a download. It is generous because a busy node may be the only one available.
-const LIVENESS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Exceeds the timeout of a node that proxies the request.
 const UPGRADE_REQUEST_TIMEOUT: Duration = UPGRADE_START_TIMEOUT.saturating_add(Duration::from_secs(1));
 const IDEMPOTENT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -103,6 +100,12 @@ impl AdminClient {
     /// Returns a client with the same token for one address.
     pub fn at_address(&self, address: &Endpoint) -> Self {
         Self { addresses: vec![address.clone()], ..self.clone() }
+    }
+
+    /// Returns a client that tries `first` before the other addresses.
+    pub fn starting_at(&self, first: &Endpoint) -> Self {
+        let others = self.addresses.iter().filter(|address| *address != first);
+        Self { addresses: [first].into_iter().chain(others).cloned().collect(), ..self.clone() }
     }
 
     /// Makes the requests conditional on an entity tag.
@@ -216,24 +219,6 @@ impl AdminClient {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
         let response = self.send_with_failover(method.clone(), path, sent.into(), CHANGE_REQUEST_TIMEOUT).await?;
         Self::read_change_response(&method, path, response)
-    }
-
-    /// Requests a long-running deletion. It picks a node that has just responded, to avoid waiting out the long timeout
-    /// on a frozen one.
-    pub async fn delete_in_steps<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
-        let (_, responder) = self.status_and_responder::<ClusterStatus>().await?;
-        let node = self.at_address(&responder);
-        let response = node.send_with_failover(Method::DELETE, path, Bytes::new(), DELETION_TIMEOUT).await;
-        match response {
-            Ok(AdminResponse { status: status @ StatusCode::SERVICE_UNAVAILABLE, body, .. }) => {
-                Err(unfinished_deletion(describe_http_error(status, &body)))
-            }
-            Ok(AdminResponse { status: status @ StatusCode::NOT_FOUND, body, .. }) => {
-                Err(CliError::failed(describe_http_error(status, &body)))
-            }
-            Ok(response) => Self::read_change_response(&Method::DELETE, path, response),
-            Err(why) => Err(unfinished_deletion(why)),
-        }
     }
 
     /// Runs a node's preflight check and returns its plan, or `None` if the node is too old to have one.
@@ -412,43 +397,6 @@ impl AdminClient {
             .filter(|address| !self.addresses.contains(address));
         Self { addresses: self.addresses.iter().cloned().chain(others).collect(), ..self.clone() }
     }
-
-    /// Streams a response of any length to `on_chunk` from the first node that serves it, and returns that node.
-    pub async fn download(
-        &self,
-        path: &str,
-        timeouts: DownloadTimeouts,
-        mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
-    ) -> Result<Endpoint, CliError> {
-        let mut has_received_data = false;
-        let mut failures = Vec::new();
-        let mut nodes = Failover::new(&self.addresses, LIVENESS_PROBE_TIMEOUT);
-        while let Some(address) = nodes.next(&mut failures).await {
-            // Probe first, to avoid waiting out the download's long header timeout on a frozen node.
-            if let Err(why) = address.probe(LIVENESS_PROBE_TIMEOUT).await {
-                failures.push(why);
-                continue;
-            }
-            let write_chunk = |bytes: &[u8]| {
-                has_received_data = true;
-                on_chunk(bytes)
-            };
-            match download_body(&address, path, self.authorization.clone(), timeouts, write_chunk).await {
-                Ok((StatusCode::OK, _)) => return Ok(address),
-                // Another node may have a quorum, or more capacity.
-                Ok((status, body)) => failures
-                    .push(format!("{address} responds to GET {path} with {}", describe_http_error(status, &body))),
-                // Another node would repeat the chunks that the caller already has.
-                Err(why) if has_received_data => return Err(CliError::Failed(why)),
-                Err(why) => failures.push(why),
-            }
-        }
-        Err(CliError::Failed(failures.join("; ")))
-    }
-}
-
-fn unfinished_deletion(why: impl fmt::Display) -> CliError {
-    CliError::failed(format!("{why}. The deletion may be unfinished: run the command again"))
 }
 
 /// True for a 503 that is safe to retry on another node, because the request is read-only or was not executed.

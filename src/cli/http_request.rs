@@ -59,35 +59,11 @@ pub async fn fetch_http_with_options(
     Err(format!("{node}: {why}"))
 }
 
-/// Timeouts for a download's response headers, and for each chunk of its body.
-#[derive(Clone, Copy)]
-pub struct DownloadTimeouts {
-    pub head: Duration,
-    pub chunk: Duration,
-}
-
-/// Streams a response of any length to `on_chunk`. If the status is not 200, the whole body is returned instead.
-pub async fn download_body(
-    node: &Endpoint,
-    path: &str,
-    authorization: Option<HeaderValue>,
-    timeouts: DownloadTimeouts,
-    mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
-) -> Result<(StatusCode, Bytes), String> {
-    let exchange = async {
-        let mut body = match start_download(node, path, authorization, timeouts.head).await? {
-            Ok(response) => response.into_body(),
-            Err(refusal) => return Ok(refusal),
-        };
-        while let Some(frame) = timeout(timeouts.chunk, body.frame()).await.map_err(|_| DOWNLOAD_TIMED_OUT)? {
-            let frame = frame.map_err(|error| format!("the response was cut off: {error}"))?;
-            if let Some(bytes) = frame.data_ref() {
-                on_chunk(bytes)?;
-            }
-        }
-        Ok((StatusCode::OK, Bytes::new()))
-    };
-    exchange.await.map_err(|why: String| format!("{node}: {why}"))
+/// Returns the next chunk of a download, or `None` at its end.
+pub async fn next_chunk(body: &mut Incoming, chunk_timeout: Duration) -> Result<Option<Bytes>, String> {
+    let frame = timeout(chunk_timeout, body.frame()).await.map_err(|_| DOWNLOAD_TIMED_OUT)?;
+    let frame = frame.transpose().map_err(|error| format!("the response was cut off: {error}"))?;
+    Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 /// Sends a `GET` and returns the streaming response as soon as its headers arrive. If the status is not 200, the inner

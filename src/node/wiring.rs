@@ -101,6 +101,7 @@ impl Node {
             admission: Arc::new(AdmissionControl::new(sessions.metrics.handshakes_shed.clone())),
             last_backup: LastBackup::load(&config.data),
             config,
+            operations: Default::default(),
             operators,
             handlers,
             store,

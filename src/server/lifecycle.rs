@@ -234,7 +234,8 @@ impl RunningNode {
     }
 }
 
-/// Moves all clients and the vote to other nodes within `drain.deadline`. The returned guard keeps the webhook paused.
+/// Moves all clients and the vote to other nodes, and finishes deletions, within `drain.deadline`. The returned guard
+/// keeps the webhook paused.
 async fn drain_with_deadline(node: &Node) -> JobGuard {
     let began = Instant::now();
     if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {
@@ -247,6 +248,12 @@ async fn drain_with_deadline(node: &Node) -> JobGuard {
         }
     }
     let time_left = node.config.drain.deadline.saturating_sub(began.elapsed());
-    let (webhook_pause, ()) = tokio::join!(node.webhook.pause(time_left), node.drain.hand_over_vote(time_left));
+    let finish_deletions = async {
+        if timeout(time_left, node.operations.deletions.wait_until_idle()).await.is_err() {
+            tracing::warn!("a deletion is still running at drain.deadline. Request it again to finish it");
+        }
+    };
+    let (webhook_pause, (), ()) =
+        tokio::join!(node.webhook.pause(time_left), node.drain.hand_over_vote(time_left), finish_deletions);
     webhook_pause
 }

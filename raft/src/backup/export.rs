@@ -69,6 +69,11 @@ impl ExportSource {
         Ok(filter.withheld_messages)
     }
 
+    /// How much of the backup was read for its records.
+    pub(crate) fn read_bytes(&self) -> u64 {
+        self.tables.read_bytes()
+    }
+
     /// True if the backup has a mute, a hidden history or an operator's profile, which older versions cannot import.
     pub(crate) fn has_level_21_records(&self) -> Result<bool> {
         for table in [Table::Mutes, Table::HiddenHistories, Table::OperatorProfiles] {

@@ -123,8 +123,13 @@ impl Backup {
     }
 
     /// Size of the file, or 0 if it is unknown.
-    pub(super) fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.file.metadata().map_or(0, |file| file.len())
+    }
+
+    /// The offset that the newest reader has reached, or 0 if it is unknown.
+    pub(crate) fn read_offset(&self) -> u64 {
+        (&self.file).stream_position().unwrap_or_default()
     }
 
     /// Verifies the backup by reading the whole file.

@@ -46,6 +46,11 @@ impl Store {
         Ok((readers, released_reserve))
     }
 
+    /// How much of a backup's snapshot is written. `None` before and after that. Blocks.
+    pub(crate) fn backup_snapshot_bytes(&self) -> Option<u64> {
+        self.0.snapshots.unnamed_bytes()
+    }
+
     /// Makes Raft write a snapshot that includes this applied index, unless it has one.
     pub(super) async fn write_snapshot_through(&self, index: u64) -> Result<()> {
         let raft = &self.0.consensus.raft;

@@ -14,6 +14,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 
 use super::{
+    long_running::LongRunning,
     mutation_helpers::{BodyWithExample, JsonBody, MutationResponse},
     request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, PathNameExtractor, QueryParams},
 };
@@ -118,6 +119,7 @@ pub trait HandlerArgument {
 impl HandlerArgument for State<Arc<Node>> {}
 impl HandlerArgument for AdminReadRequest {}
 impl HandlerArgument for QueryParams {}
+impl HandlerArgument for LongRunning {}
 impl<T> HandlerArgument for PathNameExtractor<T> {}
 impl<T> HandlerArgument for Extension<T> {}
 impl HandlerArgument for http::HeaderMap {}

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{StatusCode, header};
-use moim_raft::{NodeId, Store, StoreStatus, internal, raft::Peer, state};
+use moim_raft::{NodeId, Store, StoreStatus, cluster::progress::StallCause, internal, raft::Peer, state};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -109,6 +109,9 @@ pub async fn cluster_status(
 /// report has its own warning about the stall, so one is added here only if the report is missing.
 fn add_stall(node: &mut NodeStatus, store: &Store) {
     let Some(stall) = node.id.parse().ok().and_then(|id| store.stall_of(id)) else { return };
+    if node.snapshot.is_some() && stall.cause != StallCause::Disk {
+        return;
+    }
     let has_full_report = node.warnings.is_some();
     if !has_full_report {
         node.warnings = Some(vec![stall.to_string()]);
@@ -120,7 +123,8 @@ fn add_stall(node: &mut NodeStatus, store: &Store) {
 /// Reports each running voter that this voter cannot reach. A broken link between two followers would otherwise go
 /// unnoticed until the leader stops.
 fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTreeMap<NodeId, NodeStatusReport>) {
-    if !node.is_voter() {
+    // A snapshot can saturate the node's link, so that its probes time out.
+    if !node.is_voter() || node.snapshot.is_some() {
         return;
     }
     let Some(report) = node.id.parse().ok().and_then(|id| reports.get(&id)) else { return };
@@ -198,6 +202,7 @@ fn build_cluster_status(
             upgraded: report.and_then(|report| report.upgraded.clone()),
             starts: Vec::new(),
             stall: None,
+            snapshot: report.and_then(|report| report.snapshot),
             service: report.and_then(|report| report.service.clone()),
             workers: report.and_then(|report| report.workers.clone()),
         }

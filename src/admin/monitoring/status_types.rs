@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::chat_summary::ChatSummary;
 pub use super::deploy_summary::DeploySummary;
 use crate::{
-    admin::peers::node_reports::NodeVitals,
+    admin::peers::node_reports::{NodeVitals, SnapshotStatus},
     node::upgrade::UpgradeClientImpact,
     observe::service::{ServiceStatus, WITHDRAWAL_TEXT},
     workers::status::WorkersStatus,
@@ -128,6 +128,9 @@ pub struct NodeStatus {
     pub upgraded: Option<UpgradeClientImpact>,
     /// The stage where the node is stalled. `why` or `warnings` explains it.
     pub stall: Option<StallStatus>,
+    /// Missing unless the node is catching up by snapshot. `why` describes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<SnapshotStatus>,
     /// The node's problems, and what it has accepted and refused. `null` or missing for versions before 0.3.0.
     pub service: Option<ServiceStatus>,
     /// Missing if the node has no `workers.namespaces`, or does not respond.

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use futures_util::future::join_all;
 use moim_raft::{
     NodeId, StoreStatus,
+    cluster::progress::SnapshotStage,
     command::{Incarnation, Stamp},
     resolver,
 };
@@ -87,6 +88,16 @@ pub struct NodeStatusReport {
     /// The voters that did not respond to this node's last probe.
     #[serde(default)]
     pub unreachable: Vec<NodeId>,
+    #[serde(default)]
+    pub snapshot: Option<SnapshotStatus>,
+}
+
+/// The snapshot that a node needs to catch up.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "SnapshotTransfer")]
+pub struct SnapshotStatus {
+    /// How much of it has arrived. `null` while the node's disk has no space for it.
+    pub percent: Option<u64>,
 }
 
 /// Key indicators of a node's health.
@@ -167,8 +178,8 @@ impl NodeStatusReport {
 
         let is_stall_among_reasons = unready_reasons.iter().any(|reason| reason.cause == Cause::Stalled);
         let is_explained_elsewhere = |stall| is_stall_among_reasons || node.is_caused_by_name_resolution(stall);
-        let stall = node.store.progress().stall;
-        let stall_warning = match &stall {
+        let progress = node.store.progress();
+        let stall_warning = match &progress.stall {
             Some(stall) if !is_explained_elsewhere(stall) => Some(stall.to_string()),
             _ => None,
         };
@@ -205,6 +216,7 @@ impl NodeStatusReport {
             baseline: Some(node.baseline()),
             withdrawal: Some(node.service.withdrawal_report()),
             unreachable: status.voters.iter().copied().filter(is_unreachable).collect(),
+            snapshot: progress.snapshot.map(SnapshotStage::percent).map(|percent| SnapshotStatus { percent }),
         }
     }
 }

@@ -14,7 +14,7 @@ use axum::{
 };
 use http::{HeaderMap, Method, StatusCode, header};
 
-use super::loopback_guard;
+use super::{change_tasks::ChangeTasks, loopback_guard};
 use crate::{
     admin::{
         common::{caller::AdminCaller, mutation_helpers::AuditDetail, request_response::AdminFailure},
@@ -25,7 +25,11 @@ use crate::{
 };
 
 /// Middleware that checks every request before its handler runs, even if the path matches no route.
-pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
+pub async fn authorize_admin_request(
+    State((node, changes)): State<(Arc<Node>, ChangeTasks)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let route_path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let required_role = routes::required_role(request.method(), route_path);
     let dashboard_origin = dashboard_page_and_cors::cluster_page_origin(&node, request.headers());
@@ -45,20 +49,21 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
         AdminCaller::Unauthenticated => None,
         AdminCaller::Local | AdminCaller::Operator(_) => AuditedRequest::of(&request),
     };
-    let mut response = match role_check {
-        Ok(()) => {
-            request.extensions_mut().insert(caller.clone());
-            next.run(request).await
-        }
-        Err(refused) => {
-            node.sessions.metrics.count_refused_admin_request(refusal_label(&caller, request.headers()));
-            refused.into_response()
+    if role_check.is_err() {
+        node.sessions.metrics.count_refused_admin_request(refusal_label(&caller, request.headers()));
+    }
+    request.extensions_mut().insert(caller.clone());
+    let respond = async move {
+        match role_check {
+            Ok(()) => next.run(request).await,
+            Err(refused) => refused.into_response(),
         }
     };
+    let mut response = match audited_request {
+        Some(change) => changes.run_and_audit(respond, move |response| change.log(&caller, response)).await,
+        None => respond.await,
+    };
 
-    if let Some(audited_request) = audited_request {
-        audited_request.log(&caller, &response);
-    }
     if let Some(origin) = dashboard_origin {
         dashboard_page_and_cors::add_cors_headers(&mut response, origin);
     }

@@ -2,7 +2,7 @@
 //! down promptly with the node.
 //!
 //! Invariants:
-//! - Each connection belongs to a task that `serve` waits for.
+//! - Each connection and each [change](super::change_tasks) belongs to a task that `serve` waits for.
 //! - A connection is closed if its caller sends no request within [`ADMIN_HEADER_TIMEOUT`].
 //! - A slow caller delays the node's shutdown by at most [`ADMIN_SHUTDOWN_TIMEOUT`].
 
@@ -24,6 +24,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::{ServiceExt, service_fn};
 
 use super::{
+    change_tasks::ChangeTasks,
     connection_limit::{AdminConnectionGuard, AdminConnections},
     router::admin_router,
 };
@@ -37,9 +38,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves until `shutdown` is cancelled.
 pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>, shutdown: CancellationToken) {
-    let routes = admin_router(node);
-    let connections = AdminConnections::default();
     let tasks = TaskTracker::new();
+    let routes = admin_router(node, ChangeTasks { tracker: tasks.clone(), shutdown: shutdown.clone() });
+    let connections = AdminConnections::default();
     while let Some((tcp, from)) = shutdown.run_until_cancelled(accept_admin_connection(&listener)).await {
         // Worker links carry small messages, which must not be delayed. A failure only costs latency.
         _ = tcp.set_nodelay(true);

@@ -9,13 +9,16 @@ use axum::{
 };
 use http::StatusCode;
 
-use super::{access_control, dot_name_rewrite, query_key_check, requirement_check::enforce_requirement, unknown_route};
+use super::{
+    access_control, change_tasks::ChangeTasks, dot_name_rewrite, query_key_check,
+    requirement_check::enforce_requirement, unknown_route,
+};
 use crate::{
     admin::{common::request_response::AdminFailure, routes::ROUTES},
     node::Node,
 };
 
-pub(super) fn admin_router(node: Arc<Node>) -> Router {
+pub(super) fn admin_router(node: Arc<Node>, changes: ChangeTasks) -> Router {
     let routes = ROUTES.iter().fold(Router::new(), |router, route| router.route(route.path, route.handler().router));
     let routes = routes
         .route_layer(from_fn_with_state(node.clone(), enforce_requirement))
@@ -27,7 +30,7 @@ pub(super) fn admin_router(node: Arc<Node>) -> Router {
             AdminFailure::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
         })
         // Added last, so that the access check runs before everything else.
-        .layer(from_fn_with_state(node.clone(), access_control::authorize_admin_request))
+        .layer(from_fn_with_state((node.clone(), changes), access_control::authorize_admin_request))
         .with_state(node);
     // The path is rewritten in an outer router, because a layer of the inner one would run after routing.
     Router::new().fallback_service(routes).layer(map_request(dot_name_rewrite::fill_path_name_from_query))

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    admin::common::{mutation_helpers::MutationResponse, request_response::AdminFailure},
+    admin::common::{long_running::LongRunning, mutation_helpers::MutationResponse, request_response::AdminFailure},
     node::Node,
 };
 
@@ -22,7 +22,9 @@ pub struct TakeSnapshotResponse {
 
 pub async fn take_snapshot(
     State(node): State<Arc<Node>>,
+    LongRunning(operation): LongRunning,
 ) -> Result<MutationResponse<TakeSnapshotResponse>, AdminFailure> {
+    operation.set_progress("writing a snapshot");
     let (index, bytes) = node.store.snapshot().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     Ok(MutationResponse::new(TakeSnapshotResponse { index, bytes }))
 }

@@ -1,36 +1,45 @@
 //! Deletes whole rooms and users. A deletion is split into several commands, so that none blocks the others for long.
 //!
-//! An interrupted request can be retried: it deletes whatever is left.
+//! A deletion outlasts its caller, an election and a brief loss of the quorum. If its node stops first, the request can
+//! be retried: it deletes whatever is left.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::extract::State;
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use http::StatusCode;
 use moim_raft::{
-    command::{Command, Position, Reply, User},
+    command::{Command, Position, Refusal, Reply, User},
     internal,
-    state::{RoomName, State as Replicated, UserEntryScanCursor},
+    state::{AppliedCommand, RoomName, State as Replicated, UserEntryScanCursor},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::task::yield_now;
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep},
+};
 
 use super::user_actions;
 use crate::{
     admin::{
         common::{
             canonical_names::{parse_canonical_room, parse_canonical_user},
+            long_running::LongRunning,
             mutation_helpers::{MutationResponse, propose_and_await_play},
             request_response::{AdminFailure, PathNameExtractor, QueryParams, await_fresh_state},
         },
         peers::removal_barrier::wait_for_other_nodes,
     },
-    node::Node,
+    chat::external::commit_change::ExternalChangeError,
+    node::{Node, operations::Operation},
 };
 
 /// Maximum room entries scanned in one read, because a read blocks the applying of commands.
 const DELETION_SCAN_ENTRIES: usize = 500;
+/// A deletion fails once it could not commit a step for this long.
+const DELETION_STEP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const DELETION_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Tells the caller about copies of the deleted texts that are removed later, or never.
 const DELETED_TEXT_COPIES_NOTE: &str = "The texts remain in each node's log and snapshots until the next compaction, which \
                        begins within an hour, or now with POST /v1/compact. Backups keep them.";
@@ -48,12 +57,21 @@ pub async fn delete_room(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
     params: QueryParams,
+    LongRunning(operation): LongRunning,
 ) -> Result<MutationResponse<DeleteRoomResponse>, AdminFailure> {
+    let _job = node.operations.deletions.begin();
     let ns = params.served_namespace(&node)?;
     let room = parse_canonical_room(&node, &ns, &name)?;
     await_fresh_state(&node).await?;
-    let members = node.store.read(|state| state.room(&ns, &room)).map_or(0, |record| record.members);
-    repeat_command_until_done(&node, Command::DeleteRoom { ns, room }).await?;
+    let read_room = || node.store.read(|state| state.room(&ns, &room));
+    let before = read_room();
+    let progress = || format!("deleting the room: {} messages left", read_room().map_or(0, |record| record.entries));
+    let command = Command::DeleteRoom { ns: ns.clone(), room: room.clone() };
+    let has_deleted = repeat_command_until_done(&node, &operation, &command, progress).await?;
+    if before.is_none() && !has_deleted {
+        return Err(ExternalChangeError::Refused(Refusal::NotFound).into());
+    }
+    let members = before.map_or(0, |record| record.members);
     Ok(MutationResponse::new(DeleteRoomResponse { members, note: DELETED_TEXT_COPIES_NOTE }))
 }
 
@@ -74,8 +92,21 @@ pub struct DeleteUserResponse {
 pub async fn delete_user(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
+    LongRunning(operation): LongRunning,
 ) -> Result<MutationResponse<DeleteUserResponse>, AdminFailure> {
+    let _job = node.operations.deletions.begin();
     let user = parse_canonical_user(&node, &name)?;
+    let nothing_stored = || AdminFailure::not_found("nothing is stored for this user");
+
+    // Each run reads the whole store, so the retries of an impatient caller must not pile up. They wait for the current
+    // run, and then one more run serves them all.
+    let requested_at = Instant::now();
+    let mut last_run = operation.last_run.lock().await;
+    if last_run.is_some_and(|began| began > requested_at) {
+        return Err(nothing_stored());
+    }
+    let began = Instant::now();
+
     let sessions = user_actions::sessions_of_user(&node, &user).await?.len();
     let rooms = node
         .store
@@ -86,14 +117,16 @@ pub async fn delete_user(
                 || !internal::muted_rooms(state, ns, &user, 1).is_empty()
         })
     });
-    repeat_command_until_done(&node, Command::DeleteUser { user: user.clone() }).await?;
+    let progress = || "deleting sessions and memberships".to_owned();
+    repeat_command_until_done(&node, &operation, &Command::DeleteUser { user: user.clone() }, progress).await?;
 
     // The user's sessions have ended on this node, so the user can add no entries without connecting again.
-    let DeletedEntries { entries, messages } = delete_entries_of(&node, &user).await?;
-    let reactions = delete_reactions_of(&node, &user).await?;
+    let DeletedEntries { entries, messages } = delete_entries_of(&node, &operation, &user).await?;
+    let reactions = delete_reactions_of(&node, &operation, &user).await?;
+    *last_run = Some(began);
 
     if sessions + rooms + entries + reactions == 0 && !has_profile_or_mute {
-        return Err(AdminFailure::not_found("nothing is stored for this user"));
+        return Err(nothing_stored());
     }
     Ok(MutationResponse::new(DeleteUserResponse { sessions, rooms, messages, note: DELETED_TEXT_COPIES_NOTE }))
 }
@@ -104,10 +137,12 @@ struct DeletedEntries {
     messages: usize,
 }
 
-async fn delete_entries_of(node: &Node, user: &User) -> Result<DeletedEntries, AdminFailure> {
+async fn delete_entries_of(node: &Node, operation: &Operation, user: &User) -> Result<DeletedEntries, AdminFailure> {
     let mut messages = 0;
     let deletion = scan_rooms_and_delete(
         node,
+        operation,
+        "messages",
         |state, after| {
             let (batch, next) = state.scan_user_entries(user, after, DELETION_SCAN_ENTRIES);
             messages += batch.iter().filter(|(_, entry)| entry.what.message().is_some()).count();
@@ -119,56 +154,95 @@ async fn delete_entries_of(node: &Node, user: &User) -> Result<DeletedEntries, A
     Ok(DeletedEntries { entries, messages })
 }
 
-async fn delete_reactions_of(node: &Node, user: &User) -> Result<usize, AdminFailure> {
+async fn delete_reactions_of(node: &Node, operation: &Operation, user: &User) -> Result<usize, AdminFailure> {
     scan_rooms_and_delete(
         node,
+        operation,
+        "reactions",
         |state, after| state.scan_user_reactions(user, after, DELETION_SCAN_ENTRIES),
         |(ns, room), messages| Command::DeleteReactions { ns, room, messages, user: user.clone() },
     )
     .await
 }
 
-async fn repeat_command_until_done(node: &Node, command: Command) -> Result<(), AdminFailure> {
+/// Returns false if the command has found nothing to delete.
+async fn repeat_command_until_done(
+    node: &Node,
+    operation: &Operation,
+    command: &Command,
+    progress: impl Fn() -> String,
+) -> Result<bool, AdminFailure> {
+    let mut last_position = None;
     loop {
-        let applied = propose_and_await_play(node, command.clone()).await?;
+        operation.set_progress(progress());
+        wait_for_capacity(node).await?;
+        let Some(applied) = commit_step(node, operation, command.clone()).await? else { break };
+        last_position = Some(applied.position);
         if applied.reply != Reply::Unfinished {
-            wait_for_other_nodes(node, applied.position).await;
-            return Ok(());
+            break;
         }
-        yield_now().await;
+    }
+    if let Some(position) = last_position {
+        wait_for_other_nodes(node, position).await;
+    }
+    Ok(last_position.is_some())
+}
+
+/// A deletion that got ahead of the checkpoints, as it would during a snapshot, would hold up all clients.
+async fn wait_for_capacity(node: &Node) -> Result<(), AdminFailure> {
+    node.store.wait_for_bulk_write_capacity().await.map_err(|e| AdminFailure::service_unavailable(e.why()))
+}
+
+/// Commits one command, and retries while the log is unavailable. Returns `None` if its rows are gone already: they
+/// may have been trimmed, or deleted by an attempt that seemed to fail.
+async fn commit_step(
+    node: &Node,
+    operation: &Operation,
+    command: Command,
+) -> Result<Option<AppliedCommand>, AdminFailure> {
+    let deadline = Instant::now() + DELETION_STEP_TIMEOUT;
+    loop {
+        match propose_and_await_play(node, command.clone()).await {
+            Err(failure) if failure.status == StatusCode::NOT_FOUND => return Ok(None),
+            Err(failure) if failure.status == StatusCode::SERVICE_UNAVAILABLE && Instant::now() < deadline => {
+                operation.set_progress(format!("waiting: {}", failure.message));
+                sleep(DELETION_RETRY_DELAY).await;
+            }
+            outcome => return outcome.map(Some),
+        }
     }
 }
 
 /// Scans all rooms in batches, and deletes what `find` returns with one command per batch and room. Returns how many
-/// positions were found.
+/// positions were found. `what` names them in the progress.
 async fn scan_rooms_and_delete(
     node: &Node,
+    operation: &Operation,
+    what: &str,
     mut find: impl FnMut(
         &Replicated,
         Option<&UserEntryScanCursor>,
     ) -> (Vec<(RoomName, Position)>, Option<UserEntryScanCursor>),
     delete: impl Fn(RoomName, Vec<Position>) -> Command,
 ) -> Result<usize, AdminFailure> {
+    let mut scanned = 0;
     let mut found = 0;
     let mut after = None;
     loop {
+        operation.set_progress(format!("deleting {what}: {scanned} scanned, {found} found"));
         let (batch, next) = node.store.read(|state| find(state, after.as_ref()));
+        scanned += DELETION_SCAN_ENTRIES;
         found += batch.len();
         let mut by_room: BTreeMap<RoomName, Vec<Position>> = BTreeMap::new();
         for (room, position) in batch {
             by_room.entry(room).or_default().push(position);
         }
-        // Propose the commands together, so that they share a commit.
-        let commands =
-            by_room.into_iter().map(|(room, positions)| propose_and_await_play(node, delete(room, positions)));
-        for outcome in join_all(commands).await {
-            // A 404 is fine: the entries may have been trimmed in the meantime.
-            if let Err(failure) = outcome
-                && failure.status != StatusCode::NOT_FOUND
-            {
-                return Err(failure);
-            }
+        if !by_room.is_empty() {
+            wait_for_capacity(node).await?;
         }
+        // Propose the commands together, so that they share a commit.
+        let commands = by_room.into_iter().map(|(room, positions)| delete(room, positions));
+        try_join_all(commands.map(|command| commit_step(node, operation, command))).await?;
         match next {
             Some(next) => after = Some(next),
             None => return Ok(found),

@@ -20,9 +20,11 @@ use crate::{
         CliError,
         admin_client::{
             AdminClient, AdminConnectionArgs, ClusterPoller, NO_LEADER_TABLE_NOTE, NodeStatus, node_action_path,
+            node_readiness,
         },
         deploy::{drain::wait_until_drained, upgrade::warn_if_removal_irreversible},
         format_table, print_stdout, print_wrapped,
+        terminal::{output::sanitize_for_terminal, progress::Progress},
     },
     config::value,
 };
@@ -64,7 +66,7 @@ enum NodeSubcommand {
         /// Make it a voter, even beyond the expected number of voters
         #[arg(long)]
         voter: bool,
-        /// Seconds to wait for it
+        /// Seconds to wait for it, not counting the time that it takes to receive a snapshot
         #[arg(long, value_name = "SECONDS", default_value_t = 300)]
         wait: u64,
     },
@@ -231,7 +233,8 @@ async fn wait_for_added_node(
     must_vote: bool,
     wait: Duration,
 ) -> Result<(), CliError> {
-    let deadline = Instant::now() + wait;
+    let mut deadline = Instant::now() + wait;
+    let mut progress = Progress::delayed();
     let mut has_joined = false;
     let mut reported_at = Instant::now();
     let mut wait_reason = format!("{name} has not joined; its log says what it is waiting for");
@@ -256,6 +259,18 @@ async fn wait_for_added_node(
                 // Usually the node is still catching up.
                 Err(CliError::Unsafe(refusal)) => wait_reason = refusal,
                 Err(e) => return Err(e),
+            }
+            let cluster = admin.cluster_status().await?;
+            if let Some(status) = cluster.node_by_id(&node.id)
+                && let Some(snapshot) = status.snapshot
+                && let Err(why) = node_readiness(status)
+            {
+                wait_reason = format!("{name} is not ready: {}", sanitize_for_terminal(why));
+                if snapshot.percent.is_some() {
+                    progress.show(|| wait_reason.clone());
+                    reported_at = Instant::now();
+                    deadline = reported_at + wait;
+                }
             }
         }
         if Instant::now() >= deadline {

@@ -5,15 +5,17 @@ mod rotation;
 
 use std::{
     fs::File,
-    io::{self, IsTerminal, Write},
+    io,
     num::NonZeroUsize,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
 };
 
 use clap::Args;
 use http::Method;
-use moim_raft::backup::{Backup, BackupCounts, BackupHeader};
+use moim_raft::{
+    backup::{Backup, BackupCounts, BackupHeader},
+    internal,
+};
 use serde::de::IgnoredAny;
 
 use self::rotation::BackupDirectory;
@@ -21,14 +23,10 @@ use super::file_argument::{Output, STANDARD_STREAM_ARGUMENT, output_name};
 use crate::cli::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
-    http_request::{DownloadTimeouts, endpoint::Endpoint},
+    http_request::endpoint::Endpoint,
     pluralize, print_error,
+    terminal::{output::format_byte_size, progress::Progress},
 };
-
-/// The header timeout is long because a node writes a snapshot before it responds.
-const BACKUP_DOWNLOAD_TIMEOUTS: DownloadTimeouts =
-    DownloadTimeouts { head: Duration::from_secs(600), chunk: Duration::from_secs(60) };
-const PROGRESS_REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -71,8 +69,10 @@ impl BackupCommand {
         let output = Output::open(&path, refuse_non_backup);
         let mut output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
 
-        let source_node = download_backup(&admin, self.stale, output.draft(), &output.draft_name()).await?;
-        let header = verify_download(&output)?;
+        let mut progress = output.progress();
+        let source_node =
+            download_backup(&admin, self.stale, output.draft(), &output.draft_name(), &mut progress).await?;
+        let header = verify_download(&output, &mut progress)?;
         if let Some(directory) = &directory {
             path = directory.final_path(&header)?;
             output.set_path(&path);
@@ -95,8 +95,8 @@ impl BackupCommand {
             directory.delete_oldest(&header.cluster)?;
         }
         if output.is_file() && !header.is_stale() {
-            // Skip the addresses that the download tried first: they have just failed, and may hang.
-            report_stored_backup(&mut admin.at_address(&source_node)).await;
+            // The addresses that the download tried first have just failed, and may hang.
+            report_stored_backup(&mut admin.starting_at(&source_node)).await;
         }
         Ok(())
     }
@@ -123,61 +123,30 @@ fn refuse_non_backup(file: &Path) -> io::Result<()> {
 pub async fn download_backup(
     admin: &AdminClient,
     stale: bool,
-    mut out: &File,
+    out: &File,
     name: &str,
+    progress: &mut Progress,
 ) -> Result<Endpoint, CliError> {
-    let mut progress = DownloadProgressLine::begin();
     // Send the parameter only if needed, because older versions reject it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
-    let download = admin.download(path, BACKUP_DOWNLOAD_TIMEOUTS, |chunk| {
-        progress.add_bytes(chunk.len());
-        out.write_all(chunk).map_err(|error| format!("cannot write {name}: {error}"))
-    });
-    let result = download.await;
-    progress.clear();
-    result
+    admin.download(path, out, name, progress).await
 }
 
 /// Verifies the download by reading all of it, as a restore would.
-fn verify_download(output: &Output) -> Result<BackupHeader, CliError> {
+fn verify_download(output: &Output, progress: &mut Progress) -> Result<BackupHeader, CliError> {
     let name = output.draft_name();
     let draft = output.read_draft().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
-    let checked = Backup::from_file(draft, Path::new(&name)).and_then(|backup| backup.check().map(|()| backup.about));
+    let checked = Backup::from_file(draft, Path::new(&name))
+        .and_then(|backup| verify_with_progress(&backup, progress, Backup::check).map(|()| backup.about));
     checked.map_err(|error| {
         CliError::failed(format!("the download is not a complete backup, take it again: {}", error.why()))
     })
 }
 
-struct DownloadProgressLine {
-    is_visible: bool,
-    bytes: u64,
-    last_update: Instant,
-}
-
-impl DownloadProgressLine {
-    fn begin() -> Self {
-        let progress = Self { is_visible: io::stderr().is_terminal(), bytes: 0, last_update: Instant::now() };
-        progress.show("the node is writing a snapshot …");
-        progress
-    }
-
-    fn add_bytes(&mut self, bytes: usize) {
-        self.bytes += bytes as u64;
-        if self.last_update.elapsed() >= PROGRESS_REDRAW_INTERVAL {
-            self.last_update = Instant::now();
-            self.show(&format_byte_size(self.bytes));
-        }
-    }
-
-    fn clear(&self) {
-        self.show("");
-    }
-
-    fn show(&self, what: &str) {
-        if self.is_visible {
-            _ = write!(io::stderr(), "\r\x1b[K{what}");
-        }
-    }
+/// Runs `verify`, which reads the backup once from start to end.
+pub fn verify_with_progress<T>(backup: &Backup, progress: &mut Progress, verify: impl FnOnce(&Backup) -> T) -> T {
+    let size = internal::backup_size_bytes(backup);
+    progress.show_percent_during("verifying", || internal::backup_read_offset(backup), size, || verify(backup))
 }
 
 pub fn describe_backup_contents(counts: &BackupCounts) -> String {
@@ -199,13 +168,6 @@ fn omitted_sessions_text(counts: &BackupCounts) -> String {
         0 => String::new(),
         1 => "1 session is not included: after a restore its client gets a new one.\n".to_owned(),
         sessions => format!("{sessions} sessions are not included: after a restore their clients get new ones.\n"),
-    }
-}
-
-fn format_byte_size(bytes: u64) -> String {
-    match bytes {
-        0..1_048_576 => format!("{} KiB", bytes.div_ceil(1024)),
-        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
     }
 }
 

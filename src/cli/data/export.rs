@@ -21,7 +21,7 @@ use moim_raft::{
 };
 
 use super::{
-    backup::{download_backup, stale_backup_warning},
+    backup::{download_backup, stale_backup_warning, verify_with_progress},
     file_argument::{Output, open_input, output_name, temporary_file, temporary_file_name},
     restore::open_backup,
 };
@@ -74,17 +74,23 @@ impl ExportCommand {
             ));
         }
         let output = Output::open(&self.file, refuse_non_export).map_err(write_error).map_err(CliError::Usage)?;
+        let mut progress = output.progress();
         let backup = match &self.from {
             Some(file) => open_backup(file)?,
-            None => self.download().await?,
+            None => self.download(&mut progress).await?,
         };
-        let source = ExportSource::open(&backup)?;
+        let source = verify_with_progress(&backup, &mut progress, ExportSource::open)?;
         let needs_latest_version = internal::has_level_21_records(&source)?;
 
         for selection in self.selections_to_try() {
             let mut writer = ExportWriter::new(&output, &backup.about, selection.clone(), needs_latest_version);
-            let withheld_texts = internal::write_records(&source, &selection, &mut |record| {
-                writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
+            let read_before = internal::export_read_bytes(&source);
+            let read_bytes = || internal::export_read_bytes(&source) - read_before;
+            let size = internal::backup_size_bytes(&backup);
+            let withheld_texts = progress.show_percent_during("exporting", read_bytes, size, || {
+                internal::write_records(&source, &selection, &mut |record| {
+                    writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
+                })
             })?;
             let is_everything = selection == ExportSelection::default();
             if writer.records > 0 || is_everything {
@@ -113,12 +119,12 @@ impl ExportCommand {
         text + stale_backup_warning(backup)
     }
 
-    async fn download(&self) -> Result<Backup, CliError> {
+    async fn download(&self, progress: &mut Progress) -> Result<Backup, CliError> {
         let admin = self.admin.clone().open_client().await?;
         let mut file = temporary_file().map_err(CliError::failed)?;
         let name = temporary_file_name();
         let stale = false;
-        download_backup(&admin, stale, &file, &name).await?;
+        download_backup(&admin, stale, &file, &name, progress).await?;
         file.rewind().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
         Ok(Backup::from_file(BufReader::new(file), Path::new("the download"))?)
     }
@@ -156,18 +162,14 @@ struct ExportWriter<'a> {
     needs_latest_version: bool,
     records: u64,
     counts: ExportCounts,
-    /// Known only if everything is selected.
-    total_messages: Option<u64>,
-    progress: Option<Progress>,
 }
 
 impl<'a> ExportWriter<'a> {
     fn new(output: &'a Output, backup: &BackupHeader, selection: ExportSelection, needs_latest_version: bool) -> Self {
-        let BackupHeader { cluster, position, made_at, counts, .. } = backup;
+        let BackupHeader { cluster, position, made_at, .. } = backup;
         Self {
             output,
             out: BufWriter::with_capacity(WRITE_BUFFER_BYTES, output.stream_or_draft()),
-            total_messages: (selection == ExportSelection::default()).then_some(counts.messages),
             unwritten_header: Some(ExportHeader {
                 cluster: cluster.clone(),
                 position: *position,
@@ -177,7 +179,6 @@ impl<'a> ExportWriter<'a> {
             needs_latest_version,
             records: 0,
             counts: ExportCounts::default(),
-            progress: (!output.is_shared_with_stderr()).then(Progress::delayed),
         }
     }
 
@@ -186,9 +187,6 @@ impl<'a> ExportWriter<'a> {
         write_record(&mut self.out, record)?;
         self.records += 1;
         self.counts += ExportCounts::of(record);
-        if let Some(progress) = &mut self.progress {
-            progress.show(|| progress_line(self.counts.messages, self.total_messages));
-        }
         Ok(())
     }
 
@@ -205,13 +203,6 @@ impl<'a> ExportWriter<'a> {
     }
 }
 
-fn progress_line(done: u64, total: Option<u64>) -> String {
-    match total {
-        Some(total @ 1..) => format!("{done} of {total} messages ({}%)", done * 100 / total),
-        _ => pluralize(done, "message"),
-    }
-}
-
 fn refuse_non_export(file: &Path) -> io::Result<()> {
     let mut first_line = Vec::new();
     open_input(file)?.take(HEADER_BYTES_MAX).read_until(b'\n', &mut first_line)?;
@@ -224,16 +215,4 @@ fn refuse_non_export(file: &Path) -> io::Result<()> {
 
 pub fn describe_counts(counts: ExportCounts) -> String {
     counts.with_nouns().map(|(count, noun)| pluralize(count, noun)).join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_shows_a_percentage_only_of_a_known_total() {
-        assert_eq!(progress_line(2, Some(3)), "2 of 3 messages (66%)");
-        assert_eq!(progress_line(2, None), "2 messages");
-        assert_eq!(progress_line(0, Some(0)), "0 messages");
-    }
 }

@@ -20,7 +20,7 @@ use std::{
 
 use moim_raft::user_file::link_chain;
 
-use crate::cli::{print_error, print_progress, print_stdout};
+use crate::cli::{print_error, print_progress, print_stdout, terminal::progress::Progress};
 
 pub const STANDARD_STREAM_ARGUMENT: &str = "-";
 /// Appended to an output file's name until it is committed.
@@ -153,8 +153,13 @@ impl Output {
     }
 
     /// True if standard error goes to the same place, as with `2>&1`, so messages would corrupt the output.
-    pub fn is_shared_with_stderr(&self) -> bool {
+    fn is_shared_with_stderr(&self) -> bool {
         self.stream_or_draft().metadata().is_ok_and(|metadata| is_file_behind(&metadata, stderr()))
+    }
+
+    /// Progress lines, unless they would mix with the output.
+    pub fn progress(&self) -> Progress {
+        if self.is_shared_with_stderr() { Progress::hidden() } else { Progress::delayed() }
     }
 
     pub fn draft_name(&self) -> String {

@@ -103,6 +103,13 @@ pub fn wrap_lines(text: &str, columns: usize) -> String {
 }
 
 /// Formats a number with its noun, such as `1 room` and `2 rooms`.
+pub fn format_byte_size(bytes: u64) -> String {
+    match bytes {
+        0..1_048_576 => format!("{} KiB", bytes.div_ceil(1024)),
+        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
+    }
+}
+
 pub fn pluralize(number: u64, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }

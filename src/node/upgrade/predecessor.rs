@@ -43,6 +43,8 @@ const EARLY_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(500);
 const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for the application's handlers and requests. The operator and new clients wait meanwhile.
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
+/// Timeout for running deletions. A longer one may take minutes, so the upgrade is refused.
+const DELETIONS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a webhook request in flight. Clients are served meanwhile.
 const WEBHOOK_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for an operator's upgrade request. It includes the paused clients' last commits.
@@ -150,7 +152,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         let mut busy_transports = node.sessions.transports.all();
         busy_transports.retain(|transport| !transport.app_work().handlers.is_idle());
         let handlers_and_acks = join_all(busy_transports.iter().map(graceful_close::wait_for_handlers_and_acks));
-        wait_for_app_work(deadline, handlers_and_acks).await?;
+        tokio::try_join!(wait_for_app_work(deadline, handlers_and_acks), wait_for_deletions(node))?;
 
         node.upgrade.accept_switch.send_replace(false);
         paused.wait_for_connects().await;
@@ -326,6 +328,12 @@ async fn wait_for_app_work(deadline: Instant, work: impl Future) -> Result<(), U
     let why = "this app's handlers or requests are still running; try again later, or restart the node, which waits \
         for them up to drain.deadline";
     timeout_at(deadline, work).await.map(drop).map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
+}
+
+async fn wait_for_deletions(node: &Node) -> Result<(), UpgradeRefused> {
+    let why = "it is deleting a room or a user; try again when GET /v1/operations no longer lists that";
+    let deletions = node.operations.deletions.wait_for_current_jobs();
+    timeout(DELETIONS_TIMEOUT, deletions).await.map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
 }
 
 fn upgrade_too_slow_error() -> UpgradeRefused {

@@ -153,7 +153,9 @@ impl Sample {
         if !why_no_cluster.is_empty() {
             add(Cause::Forming, why_no_cluster.clone());
         } else if !status.started || !self.is_serving {
-            add(Cause::Starting, not_ready_starting_text(why_not_started));
+            // A snapshot is listed below, with fresher figures.
+            let why = if progress.snapshot.is_some() { "" } else { why_not_started };
+            add(Cause::Starting, not_ready_starting_text(why));
         }
         if !why_elsewhere.is_empty() {
             add(Cause::Elsewhere, why_elsewhere.clone());
@@ -161,14 +163,17 @@ impl Sample {
 
         let silence_max = READY_WITHOUT_LEADER_TIMEOUT.min(self.isolation);
         let is_isolated = status.silent_for.is_none_or(|silent| silent >= silence_max);
-        if is_isolated {
+        // A node that waits for a snapshot may also seem isolated, stuck or stalled, which would suggest a fault.
+        if let Some(stage) = progress.snapshot {
+            add(Cause::Behind, stage.to_string());
+        } else if is_isolated {
             add(Cause::Isolated, not_ready_isolated_text(status.silent_for, status.refused.as_deref()));
         } else if self.is_catching_up {
             add(Cause::Behind, "this node was cut off, and does not know yet what was committed meanwhile".to_owned());
         } else if !is_disk_stalled && let Some(time) = self.stuck_for() {
             add(Cause::Stuck, not_ready_log_stuck_text(time));
         }
-        if is_stalled && !is_disk_stalled {
+        if is_stalled && !is_disk_stalled && progress.snapshot.is_none() {
             add(Cause::Stalled, stall_text());
         }
 
@@ -182,7 +187,7 @@ impl Sample {
             add(Cause::Disk, why.clone());
         }
         let lag = status.committed.saturating_sub(status.applied);
-        if lag > CAUGHT_UP_LAG_MAX {
+        if lag > CAUGHT_UP_LAG_MAX && progress.snapshot.is_none() {
             add(Cause::Behind, format!("{lag} committed entries are not applied yet"));
         }
 

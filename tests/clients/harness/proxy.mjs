@@ -8,6 +8,7 @@
 //   drop   connections stay open and every byte is swallowed, or every byte of one direction; reset at
 //          heal(), for a stream with a hole in it must not go on
 //   delay  pass, each byte so many ms later, in order
+//   throttle  pass, so many bytes a second on each connection
 import { createServer, connect } from "node:net";
 
 class Pipe {
@@ -22,6 +23,10 @@ class Pipe {
   push(chunk) {
     if (this.link.swallows(this.way)) return;
     this.due = Math.max(this.due, performance.now() + this.link.delayMs);
+    if (chunk !== null && this.link.msPerByte > 0) {
+      this.due += chunk.length * this.link.msPerByte;
+      this.from.pause();
+    }
     this.queue.push({ due: this.due, chunk });
     this.flush();
   }
@@ -33,6 +38,7 @@ class Pipe {
       if (chunk === null) this.to.end();
       else {
         if (!this.to.write(chunk)) this.from.pause();
+        else if (this.link.msPerByte > 0) this.from.resume();
         this.link.moved(this.way, chunk.length);
       }
     }
@@ -47,6 +53,7 @@ export class Link {
     this.mode = "pass";
     this.dropped = null; // the one direction that "drop" is about; null: both
     this.delayMs = 0;
+    this.msPerByte = 0;
     this.left = Infinity; // bytes that go down before it holds
     this.accepted = 0;
     this.pairs = new Set();
@@ -125,10 +132,16 @@ export class Link {
     this.delayMs = ms;
   }
 
+  throttle(bytesPerSecond) {
+    this.heal();
+    this.msPerByte = 1000 / bytesPerSecond;
+  }
+
   heal() {
     if (this.mode === "drop") this.reset();
     this.mode = "pass";
     this.delayMs = 0;
+    this.msPerByte = 0;
     this.left = Infinity;
     for (const { sockets, pipes } of this.pairs) {
       for (const pipe of pipes) pipe.flush();

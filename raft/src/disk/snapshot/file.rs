@@ -172,7 +172,7 @@ impl SnapshotReader {
             offsets.entry(key.first().copied().unwrap_or_default()).or_insert(offset);
             Ok(())
         })?;
-        Ok(SnapshotTables { file: self.input.into_inner(), path: self.path, offsets })
+        Ok(SnapshotTables { file: self.input.into_inner(), path: self.path, offsets, read_bytes: 0.into() })
     }
 
     /// Like [`SnapshotReader::for_each`], but also passes the file offset of each pair's part.

@@ -6,6 +6,7 @@ use std::{
     fs::File,
     io::{Seek, SeekFrom},
     path::PathBuf,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use bytes::{Buf, Bytes};
@@ -18,6 +19,7 @@ pub struct SnapshotTables {
     pub(super) file: File,
     pub(super) path: PathBuf,
     pub(super) offsets: BTreeMap<u8, u64>,
+    pub(super) read_bytes: AtomicU64,
 }
 
 /// Reads the pairs of one table in key order. It holds one part of the file in memory, and has already decoded the pair
@@ -47,12 +49,18 @@ impl SnapshotTables {
         Ok(cursor)
     }
 
+    /// How much of the file all cursors together have read.
+    pub fn read_bytes(&self) -> u64 {
+        self.read_bytes.load(Relaxed)
+    }
+
     /// Returns the rows of the part at `offset`, and the next part's offset. `None` at the end of the file.
     fn read_part(&self, offset: u64) -> Result<Option<(Bytes, u64)>> {
         let failed = |error| Error::refused(format!("cannot read {}: {error}", self.path.display()));
         let mut file = &self.file;
         file.seek(SeekFrom::Start(offset)).map_err(failed)?;
         let Some(rows) = read_rows_part(&mut file, &self.path)? else { return Ok(None) };
+        self.read_bytes.fetch_add(rows.len() as u64, Relaxed);
         Ok(Some((rows, file.stream_position().map_err(failed)?)))
     }
 }

@@ -1,6 +1,6 @@
 //! Tests how each condition of a node affects its readiness and its clients.
 
-use moim_raft::cluster::divergence::Divergence;
+use moim_raft::cluster::{divergence::Divergence, progress::SnapshotStage};
 use serde_json::json;
 
 use super::*;
@@ -80,6 +80,7 @@ fn sample_with(conditions: &str) -> Sample {
                 sample.has_yielded_address = true;
             }
             "catching up" => sample.is_catching_up = true,
+            "snapshot" => progress.snapshot = Some(SnapshotStage::Installing),
             "lag" => status.committed = CAUGHT_UP_LAG_MAX + 1,
             "stuck" => status.stuck_for = Some(ISOLATION / 2),
             "stuck for long" => status.stuck_for = Some(ISOLATION),
@@ -122,6 +123,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ("newcomer", "refuse elsewhere", "elsewhere"),
     ("catching up", "refuse behind", "behind"),
     ("lag", "refuse behind", "behind"),
+    ("snapshot, start", "refuse starting", "starting behind"),
+    ("snapshot, no leader, stuck, lag, stalled for long", "release behind", "behind"),
     ("wrong clock", "refuse clock", "clock"),
     ("full disk", "refuse disk", "disk"),
     ("stuck, stalled", "refuse stuck", "stuck stalled"),
