@@ -1,4 +1,5 @@
 // Parts that several benchmarks share.
+import { spawnSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { importHistory, proseGenerator, roomNames } from "../harness/aged.mjs";
@@ -47,6 +48,23 @@ export const procField = ({ pid }, file, name) =>
 
 /// Bytes of the node's write calls. `wchar` leaves out `send` on sockets. `write_bytes` is far too high, because it counts whole folios.
 export const writtenBytes = (node) => procField(node, "io", "wchar");
+
+/** `du` counts a file with several hard links once. It fails if a checkpoint removes a file meanwhile, but still prints the sum. */
+export const diskKib = ({ data }) => parseInt(spawnSync("du", ["-sk", data], { encoding: "utf8" }).stdout);
+
+/** Resolves to the milliseconds that `action` takes. */
+export async function timed(action) {
+  const began = performance.now();
+  await action();
+  return performance.now() - began;
+}
+
+/** Makes the node write a snapshot, and resolves to its size in bytes. */
+export async function takeSnapshot(node) {
+  const { status, text, json } = await http(node.admin, "/v1/snapshot", { method: "POST", timeout: SETTLE_TIMEOUT_MS });
+  if (status !== 200) throw new Error(`POST /v1/snapshot on ${node.name}: ${status} ${text}`);
+  return json.bytes;
+}
 
 /// Waits until the nodes write almost nothing for longer than the interval of checkpoints.
 export function writesSettled(nodes) {

@@ -14,6 +14,7 @@ import { adminOf, moim } from "../harness/cli.mjs";
 import { Cluster } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
+import { timed } from "./common.mjs";
 import { measureExportAndImport } from "./export_import.mjs";
 
 const option = (value) => ({ type: "string", default: value });
@@ -88,12 +89,6 @@ async function readAll({ socket, own }) {
     for (let page; page?.more !== false;)
       page = await socket.emitWithAck("history", { room, limit: 200, before: page?.messages[0].id });
   }
-}
-
-async function timed(action) {
-  const began = performance.now();
-  await action();
-  return performance.now() - began;
 }
 
 /// p50 and p99 in milliseconds, for each group of writers. The groups alternate.

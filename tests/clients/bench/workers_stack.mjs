@@ -160,7 +160,8 @@ export async function compareWithRedis({ recovery, clientCount, rates = RATES, r
   }
 }
 
-export async function measureDeploy(recovery, size) {
+/** Runs `work` with the program behind a new cluster, and returns its result. `size` has the options of a `Stack`. */
+export async function withWorkers({ recovery, size }, work) {
   const cluster = await Cluster.start({ settings: { "workers.namespaces": "/" } });
   const { folder, nodes } = cluster;
   const stack = new Stack(
@@ -172,11 +173,17 @@ export async function measureDeploy(recovery, size) {
   );
   try {
     await stack.start();
-    await stack.measure(6, () => sleep(ROUND_MS));
-    const { lost, doubled, longest } = await stack.measure(6, () => stack.deploy());
-    return [stack.disconnects, lost, doubled, Math.round(longest)];
+    return await work(stack);
   } finally {
     stack.stop();
     await cluster.destroy();
   }
+}
+
+export function measureDeploy(recovery, size) {
+  return withWorkers({ recovery, size }, async (stack) => {
+    await stack.measure(6, () => sleep(ROUND_MS));
+    const { lost, doubled, longest } = await stack.measure(6, () => stack.deploy());
+    return [stack.disconnects, lost, doubled, Math.round(longest)];
+  });
 }

@@ -78,7 +78,7 @@ export function rotateNodes({ io: manager }, nodes) {
   manager.on("reconnect_attempt", () => (manager.uri = nodes[++nth % nodes.length].url));
 }
 
-const connect = ({ url }, user) =>
+export const connect = ({ url }, user) =>
   io(url, {
     auth: { user },
     transports: ["websocket"],
@@ -86,7 +86,7 @@ const connect = ({ url }, user) =>
     reconnectionDelay: 50,
     reconnectionDelayMax: 500,
   });
-const ready = (socket) => within(PATIENCE, `${socket.auth.user} is ready`, once(socket, "ready"));
+export const ready = (socket) => within(PATIENCE, `${socket.auth.user} is ready`, once(socket, "ready"));
 
 /// Returns the positive ack of an idempotent request. A timeout, a disconnect or a refusal with `retry` repeats the request.
 export async function request(socket, event, payload) {

@@ -1,4 +1,4 @@
-// scripts/bench.sh: its refusals, and its deploy, memory and company sections on a small scale. Nothing here depends on the machine's speed.
+// scripts/bench.sh: its refusals, and some of its sections on a small scale. Nothing here depends on the machine's speed.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -92,6 +92,15 @@ test("in the company section, everybody loads their rooms and misses nothing in 
   assert.equal(cells("Whole run: missed deliveries")[2], "0");
   assert.match(cells("Whole run: acknowledged messages not stored")[2], /^0 of [1-9]/);
   assert.match(cells("Target: ratio at most 2")[0], /^(not )?reached$/);
+});
+
+test("the scale section compares both clusters, and takes the large one through its long work", async () => {
+  const { code, stdout, stderr } = await bench(["--quick", "--messages", "3000", "scale"]);
+  assert.equal(code, 0, stdout + stderr);
+  const [, , comparison, longWork] = stdout.trim().split("\n\n");
+  assert.match(comparison, /^\| Messages in 100 rooms \| 2,000 \| 3,000 \|/);
+  assert.match(comparison, /^\| Disk writes per message and node, with snapshots \(kB\)( \| [\d,.]+){3} \| ratio /m);
+  assert.equal(longWork.match(/^\| [^|]+( \| ([\d,.]+|n\/a)){5} \| (not )?reached \|$/gm).length, 6, longWork);
 });
 
 test("a failed section is reported, and the next one still runs", { skip }, async (t) => {

@@ -14,11 +14,12 @@ const { SECTIONS } = await import("./sections.mjs");
 const DEBIAN_PACKAGES = { cc: "gcc" };
 const USAGE = `scripts/bench.sh [OPTIONS] [SECTION…]     all sections unless some are named
 
-Measures the tables of src/docs/reference/benchmarks.md. All sections take about 50 minutes on two cores, which must be otherwise idle.
+Measures the tables of src/docs/reference/benchmarks.md. All sections take about 75 minutes on two cores, which must be otherwise idle.
 
   --quick            use small sizes, to try the script; the figures then mean little
   --runs N           runs of the deploy section (default 5)
   --drain-window MS  time over which a server of the deploy section closes its clients (default 10000)
+  --messages N       messages in the large cluster of the scale section (default 10000000)
   MOIM_BIN           a built moim; without it, a release is built
 
 ${Object.entries(SECTIONS)
@@ -27,13 +28,14 @@ ${Object.entries(SECTIONS)
 
 The Markdown goes to stdout, and progress to stderr. If a section fails, the others still run, and the exit code is 1.`;
 
-const OPTIONS = { quick: false, runs: undefined, "drain-window": undefined };
+const OPTIONS = { quick: false, runs: undefined, "drain-window": undefined, messages: undefined };
 const commandLine = new CommandLine(OPTIONS, { program: "bench.sh", usage: USAGE });
 const names = commandLine.choose("section", SECTIONS);
-const scale = commandLine.values.quick ? "quick" : "full";
-const { deploy } = SECTIONS;
-deploy[scale].runs = commandLine.wholeNumber("runs") ?? deploy[scale].runs;
-deploy[scale].drainWindowMs = commandLine.wholeNumber("drain-window") ?? deploy[scale].drainWindowMs;
+const preset = commandLine.values.quick ? "quick" : "full";
+const { deploy, scale } = SECTIONS;
+deploy[preset].runs = commandLine.wholeNumber("runs") ?? deploy[preset].runs;
+deploy[preset].drainWindowMs = commandLine.wholeNumber("drain-window") ?? deploy[preset].drainWindowMs;
+scale[preset].messages = commandLine.wholeNumber("messages", scale[preset].baseline) ?? scale[preset].messages;
 
 function checkMachine() {
   const programs = new Set(names.flatMap((name) => SECTIONS[name].programs));
@@ -45,7 +47,7 @@ function checkMachine() {
   if (isBuiltHere && !findProgram("cargo")) commandLine.refuse("missing: cargo. Install Rust, or set MOIM_BIN");
   // Node.js has raised its limit to the hard one, and the programs that it starts inherit that.
   const limit = Number(readFileSync("/proc/self/limits", "utf8").match(/^Max open files +(\S+)/m)[1]);
-  const needed = Math.max(...names.map((name) => SECTIONS[name][scale].openFiles ?? 0));
+  const needed = Math.max(...names.map((name) => SECTIONS[name][preset].openFiles ?? 0));
   if (limit < needed) {
     commandLine.refuse(`needs ${needed} open files, but the limit is ${limit}. Raise it as root: ulimit -n ${needed}`);
   }
@@ -55,20 +57,26 @@ function checkMachine() {
 async function measureSection(section) {
   const skipped = section.skipReason?.();
   if (skipped) return `**Skipped:** ${skipped}`;
-  const sizes = section[scale];
-  const rows = [];
-  let failure;
-  try {
-    await section.run(sizes, (...cells) => {
+  const sizes = section[preset];
+  const tables = [];
+  const addTable = (header) => {
+    const rows = [];
+    tables.push({ header, rows });
+    return (...cells) => {
       console.error(cells.join(" | "));
       rows.push(cells);
-    });
+    };
+  };
+  let failure;
+  try {
+    await section.run(sizes, addTable(section.header(sizes)), addTable);
   } catch (error) {
     console.error(error);
     failure = `**Failed:** ${error.message.split("\n")[0]}`;
     process.exitCode = 1;
   }
-  return [rows.length > 0 && table(section.header(sizes), rows), failure].filter(Boolean).join("\n\n");
+  const measured = tables.map(({ header, rows }) => rows.length > 0 && table(header, rows));
+  return [...measured, failure].filter(Boolean).join("\n\n");
 }
 
 // What a failed section leaves behind must not end the run.
@@ -79,7 +87,7 @@ process.on("unhandledRejection", (error) => {
 
 checkMachine();
 const binary = isBuiltHere ? commandLine.buildBinary("moim", "moim") : commandLine.givenBinary("MOIM_BIN");
-console.log(describeEnvironment(binary) + (scale === "quick" ? " Reduced sizes (`--quick`)." : ""));
+console.log(describeEnvironment(binary) + (preset === "quick" ? " Reduced sizes (`--quick`)." : ""));
 for (const name of names) {
   const began = performance.now();
   console.error(`== ${name}`);

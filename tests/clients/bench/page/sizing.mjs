@@ -1,18 +1,14 @@
 // Measures what an operator needs to size a cluster. All figures come from one cluster, so that its history is imported only once.
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
 import { NO_USER_LIMITS } from "../../harness/aged.mjs";
 import { RECOMMENDED_SETUP, measureBalancedRestart, withBalancedClients } from "../balanced_chat.mjs";
-import { DEFAULT_DRAIN, writesSettled } from "../common.mjs";
+import { DEFAULT_DRAIN, diskKib, writesSettled } from "../common.mjs";
 import { MESSAGES_PER_SECOND, measureUpgradeInPlace } from "../direct_chat.mjs";
 import { measureMessages, withAgedRooms } from "../peer/aged.mjs";
 import { withStack } from "../peer/stack.mjs";
 import { count, figure } from "./markdown.mjs";
 
 const FAN_OUT = { rate: 100, few: 10, many: 300 };
-
-/** `du` counts a file with several hard links once. It fails if a checkpoint removes a file meanwhile, but still prints the sum. */
-const diskKib = ({ data }) => parseInt(spawnSync("du", ["-sk", data], { encoding: "utf8" }).stdout);
 
 async function addMessageRows({ cluster }, sizes, addRow) {
   await withAgedRooms(cluster, sizes, async (loads) => {
