@@ -23,7 +23,7 @@ use crate::{
     chat::wire::server_events::{BackendMetadata, encode_message},
 };
 
-const SCANNED_MEMBERS_PER_PAGE_MAX: usize = 50_000;
+const SCANNED_MEMBERS_PER_PAGE_MAX: usize = 1000;
 const UNREAD_PAGE_BYTES_MAX: usize = 8 << 20;
 /// A page of unread messages ends early after skipping this many, mostly because the user wrote them.
 const SKIPPED_MESSAGES_MAX: usize = 10_000;

@@ -25,6 +25,12 @@ async function call(port, path, body) {
   return text((await once(sent, "response"))[0]);
 }
 
+async function offlineRecipients(admin, id, after) {
+  const query = after ? `?after=${after}` : "";
+  const { users, next } = JSON.parse(await call(admin, `/v1/rooms/all/messages/${id}/offline${query}`));
+  return next ? [...users, ...(await offlineRecipients(admin, id, next))] : users;
+}
+
 async function cpuOf({ nodes }, act) {
   const before = sum(nodes.map(processorTime));
   await act();
@@ -81,7 +87,7 @@ async function measure(port, clusters) {
   await clusters.plain.restart(clusters.plain.nodes[0]);
   let users;
   const cpu = await cpuOf(clusters.plain, async () => {
-    for (let n = 0; n < 10; n++) ({ users } = JSON.parse(await call(admin, `/v1/rooms/all/messages/${id}/offline`)));
+    for (let n = 0; n < 10; n++) users = await offlineRecipients(admin, id);
   });
   print({ [`push to ${users.length} members, CPU ms`]: cpu / 10 });
 }
