@@ -51,7 +51,8 @@ use crate::{
 /// The value of `StoreConfig::expect` for a node that never forms a cluster.
 const JOIN_ONLY: usize = usize::MAX;
 /// A snapshot is taken after this many log entries, however small, because the log needs 16 bytes of memory for each.
-const ENTRIES_PER_SNAPSHOT: u64 = 1_000_000;
+/// Up to about ten million messages, the log's size decides first, so a message's share of a snapshot stays constant.
+const ENTRIES_PER_SNAPSHOT: u64 = 4_000_000;
 /// Maximum number of concurrent readers of `/v1/events`. Each holds a connection to the admin port.
 const EVENT_READERS_MAX: usize = 64;
 

@@ -8,10 +8,10 @@ import { sleep } from "../../harness/wait.mjs";
 import { metric, processorTime, sum, takeSnapshot, writesSettled, writtenBytes } from "../common.mjs";
 import { nextText } from "./filled_cluster.mjs";
 
-export const MESSAGES_PER_SECOND = 500;
+const MESSAGES_PER_SECOND = 500;
 const MESSAGES_PER_EDIT = 100;
-/** These mirror `RetentionPolicy::is_snapshot_due`, for the node that takes snapshots most often. */
-const SNAPSHOT_AFTER = { logBytesMin: 64 << 20, shareOfState: 0.5, entries: 1_000_000 };
+/** These mirror `RetentionPolicy::is_snapshot_due` and `ENTRIES_PER_SNAPSHOT`, for the node that takes snapshots most often. */
+const SNAPSHOT_AFTER = { logBytesMin: 64 << 20, shareOfState: 0.5, entries: 4_000_000 };
 
 /** What `work` costs each of the nodes on average. */
 async function costOf(nodes, work) {
