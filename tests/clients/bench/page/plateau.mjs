@@ -10,11 +10,14 @@ const VISITS_PER_SECOND = 5;
 const BROADCASTS_PER_VISIT = 20;
 const TEXT = "x".repeat(100);
 
+/** Names have one length, or the state would grow with their digits. */
+const nameOf = (kind, nth) => `${kind}-${String(nth).padStart(5, "0")}`;
+
 /** Joins a room that overlapping visits share, broadcasts to it, and drops the connection, which leaves a session to recover. */
 async function visit(node, nth, visitMs) {
   const socket = io(node.url, { forceNew: true, transports: ["websocket"], reconnection: false });
-  const room = `room-${Math.floor(nth / VISITS_PER_SECOND)}`;
-  socket.emit("join", `user-${nth}`, [room]);
+  const room = nameOf("room", Math.floor(nth / VISITS_PER_SECOND));
+  socket.emit("join", nameOf("user", nth), [room]);
   await within(PATIENCE, `visitor ${nth} joins`, once(socket, "joined"));
   for (let sent = 0; sent < BROADCASTS_PER_VISIT; sent++) {
     socket.emit("say", room, { text: TEXT });

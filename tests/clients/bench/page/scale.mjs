@@ -43,8 +43,17 @@ class Run {
       "Import into one node (s)",
       await this.onEachSide(async (side) => (await timed(() => side.fill())) / 1000),
     );
+    this.comparePeaks("the import");
     await this.onEachSide((side) => side.addVoters());
+    this.comparePeaks("two nodes' first copies");
     this.compareDiskSpace("Disk space per node after the import (MiB)");
+  }
+
+  comparePeaks(phase) {
+    this.compare(
+      `Peak memory of a node, ${phase} (MiB)`,
+      this.sides.map((side) => side.takePeakMib()),
+    );
   }
 
   compareDiskSpace(label) {
@@ -76,6 +85,7 @@ class Run {
 
     // Both clusters run at once, so that they meet the same machine.
     const messages = await Promise.all(this.sides.map((side) => measureMessages(side, this.sizes.seconds)));
+    this.comparePeaks("messages");
     this.compareCosts("between snapshots", messages);
     const totals = messages.map((message, nth) => withShareOfSnapshot(message, snapshots[nth]));
     this.compare(

@@ -12,8 +12,6 @@ export const STEP_TIMEOUT_MS = 1_800_000;
 export const LARGE_ROOM = "large";
 const LARGE_ROOM_SHARE = 0.1;
 const CHARACTERS = 100;
-/** With several requests under way, the node never waits for this process. */
-const IMPORTERS = 3;
 /** Written to `/proc/PID/clear_refs`, this resets the peak of the resident memory. */
 const RESET_PEAK = "5";
 
@@ -47,10 +45,7 @@ export class FilledCluster {
       { rooms: rooms.slice(0, roomsWithOneMore), perRoom: perRoom + 1 },
       { rooms: rooms.slice(roomsWithOneMore), perRoom },
     ];
-    for (const part of parts) {
-      const groups = Object.values(Object.groupBy(part.rooms, (_, nth) => nth % IMPORTERS));
-      await Promise.all(groups.map((rooms) => importHistory(node, { ...part, rooms, text: nextText })));
-    }
+    for (const part of parts) await importHistory(node, { ...part, text: nextText });
   }
 
   async addVoters() {
