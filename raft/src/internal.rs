@@ -26,7 +26,7 @@ pub use crate::{
     },
     disk::identity::owner::{Owner, intended_owner},
     shell::shell_quote,
-    state::room::hidden_history::WHOLE_HISTORY,
+    state::{namespace_counts::Counted, room::hidden_history::WHOLE_HISTORY},
     store::open::StoreOptions,
     store_thread::build_store_runtime,
 };
@@ -102,6 +102,16 @@ pub fn declared_settings(state: &State, node: NodeId) -> Option<LimitSettings> {
 
 pub async fn prepare_online_count(store: &Store, ns: &Namespace, room: &Room) {
     store.prepare_online_count(ns, room).await;
+}
+
+/// Only the first count of a large namespace reads its rows, in steps that each lock the state only briefly.
+pub async fn count_in_namespace(store: &Store, ns: &Namespace, counted: Counted) -> usize {
+    loop {
+        if let Some(count) = store.read(|state| state.advance_namespace_count(ns, counted)) {
+            return count;
+        }
+        tokio::task::yield_now().await;
+    }
 }
 
 pub fn count_online_members(state: &State, ns: &Namespace, room: &Room) -> usize {

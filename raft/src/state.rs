@@ -31,10 +31,12 @@
 //! | module | subject |
 //! | --- | --- |
 //! | `name_set` | a set of names in one row |
+//! | `running_count` | a count that each change adjusts |
 //! | `cluster` | nodes, time, positions, and other facts of the whole cluster |
 //! | `session` | sessions, with the rooms, data and broadcasts of their sockets |
 //! | `room` | rooms and conversations, and who is subscribed to them |
 //! | [`read`], [`listing`] | lookups and listings of the stored records |
+//! | `namespace_counts` | the number of rooms, users and sessions in a namespace |
 //! | `message` | the history of a room, and each change to it |
 //! | `user` | presence, profiles, blocks and bans |
 //! | `record_import` | importing an export |
@@ -52,10 +54,12 @@ mod dispatch;
 pub mod listing;
 mod message;
 mod name_set;
+pub(crate) mod namespace_counts;
 pub mod read;
 pub(crate) mod record_import;
 pub mod replay;
 pub(crate) mod room;
+mod running_count;
 pub(crate) mod session;
 pub(crate) mod user;
 
@@ -91,6 +95,7 @@ use message::{
     oldest_entry_cache::OldestEntryCache,
 };
 pub use name_set::NameSet;
+use namespace_counts::NamespaceCounts;
 pub use replay::member_notices::MemberNotice;
 use room::{conversation_activity_cache::ActivityCache, former_member_negative_cache::NeverLeftCache};
 pub use room::{
@@ -131,7 +136,7 @@ pub use crate::aliases::state::*;
 /// leader's clock must have been ahead.
 const CLOCK_RESET_THRESHOLD_MS: Stamp = 15_000;
 
-/// `kv` reports the keys that are created or deleted in these tables, for the user index, the totals and a cache.
+/// `kv` reports the keys that are created or deleted in these tables, for the user index, the counts and a cache.
 const WATCHED_TABLES: [&[u8]; 4] =
     [&user_index::INDEXED_TABLES, totals::ROOM_TABLES, totals::USER_TABLES, newest_message_cache::CACHED_TABLES];
 
@@ -154,6 +159,7 @@ pub struct State {
     newest_cache: NewestMessageCache,
     activity_cache: ActivityCache,
     online_counts: OnlineCounts,
+    namespace_counts: NamespaceCounts,
     node_index: OnceCell<NodeIndex>,
     /// Reusable buffer for encoding values, whose length is not known in advance.
     scratch: Vec<u8>,
@@ -178,6 +184,7 @@ impl Default for State {
             newest_cache: NewestMessageCache::default(),
             activity_cache: ActivityCache::default(),
             online_counts: OnlineCounts::default(),
+            namespace_counts: NamespaceCounts::default(),
             node_index: OnceCell::new(),
             scratch: Vec::new(),
         }
@@ -290,6 +297,7 @@ impl State {
         }
         self.backfill_user_index();
         self.update_totals(&changed_by_batch);
+        self.update_namespace_counts(&changed_by_batch);
         self.put_row(keys::meta_row_key("position"), &self.position.clone());
         self.put_row(keys::meta_row_key("clock"), &self.clock.clone());
         BatchOutcome::Applied(applied)

@@ -47,7 +47,8 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ("raft/src/net", "transport protocol local connect rpc replication listener"),
     (
         "raft/src/state",
-        "name_set cluster session room read listing message user record_import replay dispatch command_cost command_events",
+        "name_set running_count cluster session room read listing namespace_counts message user record_import replay \
+         dispatch command_cost command_events",
     ),
 ];
 const MODULES_ABOVE_ALL_LAYERS: [&str; 5] = ["lib", "main", "examples", "docs", "build"];

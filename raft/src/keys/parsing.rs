@@ -15,7 +15,7 @@ pub fn user_from_key(key: &[u8]) -> Option<(Namespace, User)> {
     namespace_and_name_in_key(key).and_then(|(ns, user)| Some((ns, User::new(user)?)))
 }
 
-fn namespace_and_name_in_key(key: &[u8]) -> Option<(Namespace, &str)> {
+pub(crate) fn namespace_and_name_in_key(key: &[u8]) -> Option<(Namespace, &str)> {
     let (ns, rest) = split_first_text_of_key(strip_table_byte(key)?)?;
     let (name, _) = split_first_text_of_key(rest)?;
     Some((Namespace::new(ns)?, name))

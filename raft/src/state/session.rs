@@ -121,6 +121,7 @@ impl State {
         let mut sids = self.user_sid_set(ns, user);
         sids.insert(sid.as_str());
         self.put_row(keys::user_sessions_key(ns, user), &sids);
+        self.count_session_change(ns, user, 1);
         self.put_row(keys::node_session_key(by.node, by.incarnation, sid), &session.generation);
         self.put_session(&session);
         self.set_online(&session, effects);
@@ -336,6 +337,7 @@ impl State {
         let mut sids = self.user_sid_set(&session.ns, &session.user);
         sids.remove(session.sid.as_str());
         self.put_set_or_delete_empty(keys::user_sessions_key(&session.ns, &session.user), &sids);
+        self.count_session_change(&session.ns, &session.user, -1);
         self.kv.delete(&keys::lost_session_key(&session.sid));
         self.kv.delete(&keys::deploy_mark_key(&session.sid));
         self.kv.delete(&keys::session_takeovers_key(&session.sid));

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, HashMap};
 use moim_raft::{
     Store,
     command::{Namespace, SessionEpoch},
+    internal::{Counted, count_in_namespace},
     state::State,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::yield_now;
 
-use super::room_queries::count_in_batches;
 use crate::{
     admin::{
         common::request_response::{AdminReadRequest, AdminReadResult, STATE_SCAN_BATCH_ROWS},
@@ -109,12 +109,9 @@ async fn count_sessions_by_namespace(store: &Store, sessions: &[SessionEpoch]) -
 }
 
 async fn count_stored_namespace(store: &Store, ns: &Namespace, detached_sessions: usize) -> NamespaceRow {
-    let rooms = count_in_batches(store, |state, after| state.count_rooms(ns, after, STATE_SCAN_BATCH_ROWS)).await;
-    let mut sids = 0;
-    let users = count_in_batches(store, |state, after| {
-        state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, |user_sids| sids += user_sids)
-    })
-    .await;
+    let rooms = count_in_namespace(store, ns, Counted::Rooms).await;
+    let users = count_in_namespace(store, ns, Counted::Users).await;
+    let sids = count_in_namespace(store, ns, Counted::Sessions).await;
     NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets: sids.saturating_sub(detached_sessions) }
 }
 

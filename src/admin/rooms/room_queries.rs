@@ -7,7 +7,7 @@
 use moim_raft::{
     NodeId, Store,
     command::{Namespace, Room, Sid, User},
-    internal,
+    internal::{self, Counted},
     state::{RoomRecord, Session, State, listing::SessionCounts},
 };
 use schemars::JsonSchema;
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Counts in batches, so that commands can be applied in between. Each batch returns its count and the next cursor.
-pub(super) async fn count_in_batches(
+async fn count_in_batches(
     store: &Store,
     mut count_batch: impl FnMut(&State, Option<&str>) -> (usize, Option<String>),
 ) -> usize {
@@ -105,18 +105,12 @@ impl RoomSummary {
 #[derive(Default)]
 struct MemberSessionCounter {
     sessions_per_user: SessionCounts,
-    /// Counted lazily, for the first large room.
-    users_with_session: Option<usize>,
 }
 
 impl MemberSessionCounter {
     async fn count(&mut self, store: &Store, ns: &Namespace, room: &Room, members: usize) -> usize {
-        if members > STATE_SCAN_BATCH_ROWS && self.users_with_session.is_none() {
-            let users =
-                count_in_batches(store, |state, after| state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, |_sids| {}));
-            self.users_with_session = Some(users.await);
-        }
-        let are_users_fewer = self.users_with_session.is_some_and(|users| users < members);
+        let are_users_fewer =
+            members > STATE_SCAN_BATCH_ROWS && internal::count_in_namespace(store, ns, Counted::Users).await < members;
         let sids = count_in_batches(store, |state, after| {
             if are_users_fewer {
                 state.count_members_sids_by_session(ns, room, after, STATE_SCAN_BATCH_ROWS)

@@ -98,7 +98,7 @@ class Browser {
     return mayRead() && (this.route.isList || this.route.kind === "node");
   }
 
-  /** Throttled, because the node counts every room and user for the response. */
+  /** Throttled, because each key that is typed in the search refreshes the view. */
   async #readNamespaces() {
     if (Date.now() - this.#namespacesReadAt < REFRESH_INTERVAL) return;
     this.#namespacesReadAt = Date.now();

@@ -1,50 +1,22 @@
 //! Counts a room's online members.
 //!
-//! A small room is counted on each request. A large room is counted once, in batches, and each later change of presence
-//! or membership adjusts the result. These counts are local to a node and never stored.
-//!
-//! Invariant: users are counted in name order, and a count is exact for the users that it covers.
+//! A small room is counted on each request. A large room gets a [`RunningCount`], which each change of presence or
+//! membership adjusts.
 
 use std::{cell::RefCell, collections::HashMap};
 
 use crate::{
     command::{Namespace, Room, User},
     keys::{self, Table},
-    state::State,
+    state::{
+        State,
+        running_count::{COUNT_BATCH_ROWS, RunningCount},
+    },
 };
-
-/// Number of users that one batch reads. A room with fewer members is small.
-const BATCH_USERS: usize = if cfg!(test) { 3 } else { 100 };
 
 /// The counts of the large rooms that have been requested.
 #[derive(Debug, Default)]
-pub struct OnlineCounts(RefCell<HashMap<Namespace, HashMap<String, OnlineCount>>>);
-
-#[derive(Debug)]
-struct OnlineCount {
-    online: usize,
-    coverage: Coverage,
-}
-
-/// The users that a count covers. The variants are ordered from fewer to more.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Coverage {
-    UpToUser(String),
-    Complete,
-}
-
-impl OnlineCount {
-    /// Ignores a user that is not covered yet, because a later batch will see the change.
-    fn adjust(&mut self, user: &User, change: isize) {
-        let is_covered = match &self.coverage {
-            Coverage::UpToUser(last) => user.as_str() <= last.as_str(),
-            Coverage::Complete => true,
-        };
-        if is_covered {
-            self.online = self.online.saturating_add_signed(change);
-        }
-    }
-}
+pub struct OnlineCounts(RefCell<HashMap<Namespace, HashMap<String, RunningCount>>>);
 
 impl OnlineCounts {
     pub fn forget(&self, ns: &Namespace, room: &Room) {
@@ -61,14 +33,14 @@ impl State {
         let counts = self.online_counts.0.borrow();
         let large_room_count = counts.get(ns).and_then(|rooms| rooms.get(room.as_str()));
         match large_room_count {
-            Some(count) => count.online,
-            None => self.count_batch_of_members(ns, room, None).online,
+            Some(running) => running.count,
+            None => self.count_batch_of_members(ns, room, None).count,
         }
     }
 
     /// Continues the count of a large room, or starts it. Returns true once it is complete, or if the room is small.
     pub(crate) fn advance_online_count(&self, ns: &Namespace, room: &Room) -> bool {
-        let is_small = self.room(ns, room).is_none_or(|record| record.members < BATCH_USERS as u64);
+        let is_small = self.room(ns, room).is_none_or(|record| record.members < COUNT_BATCH_ROWS as u64);
         if is_small {
             self.online_counts.forget(ns, room);
             return true;
@@ -76,34 +48,35 @@ impl State {
         let mut counts = self.online_counts.0.borrow_mut();
         let rooms = counts.entry(ns.clone()).or_default();
         let count = rooms.entry(room.as_str().to_owned()).or_insert_with(|| self.count_batch(ns, room, None));
-        if let Coverage::UpToUser(last) = &count.coverage {
-            let batch = self.count_batch(ns, room, Some(last.as_str()));
-            count.online += batch.online;
-            count.coverage = batch.coverage;
-        }
-        count.coverage == Coverage::Complete
+        count.advance(|last| self.count_batch(ns, room, Some(last)));
+        count.total().is_some()
     }
 
     /// Counts the next batch in two ways: members that are online, and online users that are members. Returns the count
     /// that gets further in name order, so the shorter list bounds the work.
-    fn count_batch(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
+    fn count_batch(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> RunningCount {
         let from_members = self.count_batch_of_members(ns, room, after);
         let online_users = keys::namespace_key_prefix(Table::Presence, ns);
         let from_online_users = self.count_matching_users(&online_users, after, |user| self.is_member(ns, user, room));
         std::cmp::max_by_key(from_members, from_online_users, |batch| batch.coverage.clone())
     }
 
-    fn count_batch_of_members(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
+    fn count_batch_of_members(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> RunningCount {
         self.count_matching_users(&keys::room_members_key_prefix(ns, room), after, |user| self.is_online(ns, user))
     }
 
-    fn count_matching_users(&self, prefix: &[u8], after: Option<&str>, matches: impl Fn(&User) -> bool) -> OnlineCount {
+    fn count_matching_users(
+        &self,
+        prefix: &[u8],
+        after: Option<&str>,
+        matches: impl Fn(&User) -> bool,
+    ) -> RunningCount {
         let count_row = |name: &str, _value: &[u8]| match User::new(name) {
             Some(user) if matches(&user) => 1,
             _ => 0,
         };
-        let (online, cursor) = self.sum_over_row_page(prefix, after, BATCH_USERS, count_row);
-        OnlineCount { online, coverage: cursor.map_or(Coverage::Complete, Coverage::UpToUser) }
+        let (online, cursor) = self.sum_over_row_page(prefix, after, COUNT_BATCH_ROWS, count_row);
+        RunningCount::of_batch(online, cursor)
     }
 
     /// Records that a user has come online (1) or gone offline (-1).
@@ -111,7 +84,7 @@ impl State {
         if let Some(counts) = self.online_counts.0.borrow_mut().get_mut(ns) {
             for room in self.joined_rooms(ns, user).names() {
                 if let Some(count) = counts.get_mut(room) {
-                    count.adjust(user, change);
+                    count.adjust(user.as_str(), change);
                 }
             }
         }
@@ -123,7 +96,7 @@ impl State {
         if let Some(count) = counts.get_mut(ns).and_then(|rooms| rooms.get_mut(room.as_str()))
             && self.is_online(ns, user)
         {
-            count.adjust(user, change);
+            count.adjust(user.as_str(), change);
         }
     }
 }
