@@ -62,6 +62,7 @@
 pub(crate) mod batch_sender;
 pub mod clock;
 pub(crate) mod condition_timer;
+pub(crate) mod disk_quorum;
 pub mod divergence;
 pub(crate) mod election;
 pub mod formation;

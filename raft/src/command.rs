@@ -32,6 +32,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::availability::Availability;
 pub(crate) use self::cluster_event::NODE_EVENT_TYPES;
 #[doc(hidden)]
+pub use self::disk_use::Fullness;
+#[doc(hidden)]
 pub use self::export_record::{
     EXPORT_POSITION_MAX, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom,
     RecordImport, RecordImportOutcome, RecordRefusal, RoomItem, UserItem,

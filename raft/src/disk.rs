@@ -8,10 +8,12 @@
 //! DATA/state/        the newest checkpoint, derived from the two above     checkpoint, kv
 //! DATA/reserve       space reserved for starting on a full disk            space
 //! DATA/reserve-2     space reserved for a compaction or backup             space
+//! DATA/full          marks the disk as full across a restart               space
 //! DATA/compacted     the position of the last compaction                   compaction_mark
 //! DATA/events        recent events, kept across a clean restart            events::buffer
 //! DATA/addresses     the last good addresses of host names                 address_file
 //! DATA/last-backup   the time of the cluster's last backup                 last_backup_file
+//! DATA/size-history  the state's size in the last days                     size_history
 //! DATA/highest-role  whether the node has ever been a spare or a voter     role_file
 //! DATA/served-settings  some settings that the node last served with       served_settings_file
 //! DATA/successor/    a new node that replaces all of this                  data_directory_replacement
@@ -38,6 +40,7 @@ mod quarantine;
 pub(crate) mod role_file;
 #[doc(hidden)]
 pub mod served_settings_file;
+pub(crate) mod size_history;
 pub mod snapshot;
 mod sorted_merge;
 pub mod space;

@@ -14,6 +14,8 @@ pub enum Error {
     Refused(String),
     /// The node can no longer uphold its guarantees and must stop, as after a failed write or an inconsistent state.
     Fatal(String),
+    /// The cluster has no space for the command, which had no effect. A retry fails until an operator frees space.
+    DiskFull(String),
 }
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -27,10 +29,15 @@ impl Error {
         Self::Refused(why.to_string())
     }
 
+    pub(crate) fn disk_full() -> Self {
+        let why = "the cluster's disks are full (disk.stop), so nothing was stored: enlarge them, or delete data";
+        Self::DiskFull(why.to_owned())
+    }
+
     /// The reason, without the kind of error.
     pub fn why(&self) -> &str {
         match self {
-            Self::Unavailable(why) | Self::Refused(why) | Self::Fatal(why) => why,
+            Self::Unavailable(why) | Self::Refused(why) | Self::Fatal(why) | Self::DiskFull(why) => why,
         }
     }
 
@@ -45,6 +52,7 @@ impl fmt::Display for Error {
             Self::Unavailable(why) => write!(f, "unavailable: {why}"),
             Self::Refused(why) => write!(f, "refused: {why}"),
             Self::Fatal(why) => write!(f, "fatal: {why}"),
+            Self::DiskFull(why) => write!(f, "disk full: {why}"),
         }
     }
 }

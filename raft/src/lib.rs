@@ -25,7 +25,7 @@ pub use net::{Certificates, Liveness, Member, MembershipChange, Secret};
 pub use observe::{Observation, Observer};
 pub use propose::Ticket;
 pub use raft::NodeId;
-pub use store::{Feeds, Store, StoreConfig, StoreGauges, StoreStatus};
+pub use store::{Feeds, StateGrowth, Store, StoreConfig, StoreGauges, StoreStatus};
 
 /// Tracing filter directives to put before the operator's. openraft reports an absent peer ten times a second and a
 /// failed disk four times, while this crate reports each once. sled warns that it cannot run `sync`, which is intended,

@@ -45,9 +45,6 @@ pub use crate::aliases::propose::*;
 
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long commands are refused after each report of a full disk.
-const FULL_DISK_REFUSAL_DURATION: Duration = Duration::from_millis(200);
-
 struct InFlightBatch {
     incarnation: Incarnation,
     sequence: u64,
@@ -148,21 +145,6 @@ impl Proposals {
         for ticket in waiting {
             ticket.resolve(Err(Error::unavailable(why)));
         }
-    }
-
-    /// Because a disk is full, briefly refuses all commands but those that [still work](Command::works_on_full_disk).
-    pub(crate) fn refuse_growth(&self, why: &str) {
-        self.queue.lock().refuse_growth(why, Instant::now() + FULL_DISK_REFUSAL_DURATION);
-    }
-
-    /// Fails a command that the leader replaced with [`Command::DiskFull`]. Later commands are then refused locally,
-    /// because even a `DiskFull` takes space in the leader's log.
-    pub(crate) fn fail_for_full_leader(&self, ticket: Ticket) {
-        let general = "the leader's disk is full (disk.stop): delete rooms, lower the retention, or free up space";
-        // If this node is the leader, it has a more detailed reason.
-        let why = self.queue.lock().growth_refusal().unwrap_or(general).to_owned();
-        self.refuse_growth(&why);
-        ticket.resolve(Err(Error::unavailable(why)));
     }
 
     pub fn accept(&self) {

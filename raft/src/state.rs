@@ -42,6 +42,7 @@
 //! | `record_import` | importing an export |
 //! | [`replay`] | what a reconnecting client has missed |
 //! | `dispatch`, `command_cost`, `command_events` | each command's handler, cost and events |
+//! | `full_disk` | which commands a full disk refuses |
 //!
 //! The methods of [`State`] are exempt from this order, because one command can span several subjects: ending a
 //! session, for example, makes a guest leave its rooms. Inside a directory, a method is `pub(super)` unless another
@@ -51,6 +52,7 @@ pub(crate) mod cluster;
 mod command_cost;
 mod command_events;
 mod dispatch;
+mod full_disk;
 pub mod listing;
 mod message;
 mod name_set;

@@ -4,7 +4,9 @@
 mod cluster_join;
 mod compaction;
 mod events;
+mod full_disk;
 mod gauges;
+mod growth;
 pub(crate) mod node_files;
 mod on_demand_snapshot;
 pub(crate) mod open;
@@ -36,7 +38,7 @@ use tokio::{
 };
 
 use self::{compaction::CompactionState, task_tracker::StoreTasks};
-pub use self::{compaction::CompactionStatus, gauges::StoreGauges};
+pub use self::{compaction::CompactionStatus, gauges::StoreGauges, growth::StateGrowth};
 pub use crate::net::CallHandler;
 use crate::{
     cluster::{
@@ -50,6 +52,7 @@ use crate::{
         raft_handle::RaftHandle,
     },
     command::{Command, Incarnation, LimitSchedule, Limits, Namespace, NodeId, NodeInfo, Room, Stamp, User},
+    disk::size_history::SizeHistory,
     disk::{checkpoint::SledHealth, folder_marker, identity::ClusterId, log::Log, snapshot::Snapshots, space},
     error::{Error, Result},
     level::{self, Level},
@@ -137,8 +140,8 @@ pub struct StoreStatus {
     pub started: bool,
     /// Time since the last contact with a leader that has a quorum; `None` when there never was one.
     pub silent_for: Option<Duration>,
-    /// Age of this node's oldest uncommitted batch, once its proposals have timed out. `None` while the disk is full,
-    /// because `disk_full` already explains the delay.
+    /// Age of this node's oldest uncommitted batch, once its proposals have timed out. `None` while `disk_full`
+    /// explains the delay.
     pub stuck_for: Option<Duration>,
     /// Why another node recently refused this one, or was not the node expected at its address.
     pub refused: Option<String>,
@@ -152,9 +155,9 @@ pub struct StoreStatus {
     pub log_bytes: u64,
     /// Last index of the newest snapshot; 0 if there is none.
     pub snapshot: u64,
-    /// Set to the reason while a full disk makes the node refuse new data.
+    /// Set to the reason while a full disk keeps the node from serving clients.
     pub disk_full: Option<String>,
-    /// Warning that the disk will soon be full.
+    /// Warning that the disk will soon be full, or that full disks make the cluster refuse messages.
     pub disk_low: Option<String>,
     /// The cluster's format level, which every node understands, as far as this node has applied it.
     pub level: Option<Level>,
@@ -206,14 +209,18 @@ struct StoreInner {
     last_contact: watch::Receiver<Option<Instant>>,
     request_handler: Arc<OnceLock<CallHandler>>,
     compaction: CompactionState,
+    size_history: Mutex<SizeHistory>,
     tasks: StoreTasks,
 }
 
 impl Store {
-    /// Queues a command for the log. The ticket receives the result of applying it on this node, or `unavailable`.
-    /// The ticket's callback runs on the task that reads the feed, so it must not block.
+    /// Queues a command for the log. The ticket receives the result of applying it on this node, `unavailable` or
+    /// `disk full`. The ticket's callback runs on the task that reads the feed, so it must not block.
     pub fn propose(&self, command: Command, ticket: Ticket) {
-        self.0.proposals.push(command, ticket);
+        match self.check_space_for(&command) {
+            Ok(()) => self.0.proposals.push(command, ticket),
+            Err(why) => ticket.resolve(Err(why)),
+        }
     }
 
     /// The highest level of commands that this node currently proposes. It briefly lags behind the state's level.
@@ -228,6 +235,7 @@ impl Store {
 
     /// Proposes a command and waits until this node has played it.
     pub async fn propose_and_wait(&self, command: Command) -> Result<AppliedCommand> {
+        self.check_space_for(&command)?;
         self.0.proposals.push_and_wait(command).await
     }
 
@@ -438,7 +446,8 @@ impl Store {
         let metrics = self.0.consensus.metrics();
         let membership = metrics.membership_config.membership();
         let index = |id: Option<crate::raft::LogId>| id.map_or(0, |id| id.index);
-        let disk_full = self.0.consensus.space.full_reason();
+        let disk_full = self.unready_disk_reason();
+        let disk_low = if disk_full.is_none() { self.disk_warning() } else { None };
         let leads = self.0.consensus.leading_term().is_some();
         let is_voter = membership.voter_ids().any(|id| id == self.node());
         let foreign = self.0.foreign_cluster.borrow().clone();
@@ -470,7 +479,7 @@ impl Store {
             log_bytes: self.0.log.size_bytes(),
             snapshot: index(metrics.snapshot),
             disk_full,
-            disk_low: self.0.consensus.space.low_warning(),
+            disk_low,
             diverged: self.0.divergence.last_finding(),
             level: self.0.replica.read(|state| state.level()),
         }

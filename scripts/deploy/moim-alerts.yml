@@ -64,7 +64,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The disk of the moim node {{ $labels.instance }} is {{ $value | humanizePercentage }} full
-          description: A node that runs out of space or inodes stops accepting clients. Free some space, or enlarge the disk.
+          description: Full disks make the cluster refuse messages. Free some space or inodes, or enlarge the disk.
+      - alert: MoimDiskFullSoon
+        expr: moim_disk_time_left_seconds >= 0 < 14 * 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The disk of the moim node {{ $labels.instance }} has space for only {{ $value | humanizeDuration }} of growth
+          description: moim deletes nothing to make space. Enlarge the disk, delete data or set a history limit.
+      - alert: MoimDiskFull
+        expr: max by (job) (moim_disk_full) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: moim is refusing messages, because its disks are full
+          description: Users can still connect and read. Enlarge the disks or delete data, and writing resumes automatically.
       - alert: MoimDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(moim_sync_seconds_bucket[5m]))) > 0.1
         for: 10m

@@ -24,7 +24,7 @@ export interface BackendCodes {
 export type ErrorCode =
   | "bad_request" | "unknown_event" | "room_name" | "unauthorized" | "forbidden" | "blocked" | "not_member" | "not_found"
   | "too_large" | "too_many_rooms" | "too_many_reactions" | "too_many_blocks" | "too_many_sessions" | "mid_reused"
-  | "muted" | "rate_limited" | "unavailable" | keyof BackendCodes;
+  | "muted" | "disk_full" | "rate_limited" | "unavailable" | keyof BackendCodes;
 
 export interface Refusal {
   ok: false;

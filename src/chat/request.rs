@@ -50,7 +50,7 @@ use super::{
     delivery::message_trace,
     wire::{
         payload::EventPayload,
-        refusal::{BUDGET_EXHAUSTED, ChatRefusal, STORE_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
+        refusal::{BUDGET_EXHAUSTED, ChatRefusal, DISK_FULL_REFUSAL, STORE_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
     },
 };
 use crate::{
@@ -171,6 +171,7 @@ impl EventWorker {
                     message_trace::trace_message_acked(applied, sid.as_str(), arrived_at);
                     echoed.ack_body(&chat.store, &budget, &ns, &user, &applied.reply)
                 }
+                Err(moim_raft::Error::DiskFull(_)) => Err(DISK_FULL_REFUSAL),
                 Err(_) => Err(STORE_UNAVAILABLE),
             };
             if result.is_ok() {

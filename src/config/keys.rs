@@ -307,7 +307,7 @@ keys! { in_config {
     "limits.idle" = "620s", limits.idle as duration "TIME", Stay, Rule: "Idle connection timeout; must exceed the load balancer's (Google Cloud: 600s)";
     "limits.queue-bytes" = "1MiB", limits.queue_bytes as bytes "SIZE", Stay, Rule: "Bytes queued for a socket before it is disconnected";
     "disk.warn" = "80%", disk.warn as percent "PERCENT", Stay, NoRule: "Disk usage above which the node warns, unless 4 GiB are free";
-    "disk.stop" = "90%", disk.stop as percent "PERCENT", Stay, NoRule: "Disk usage (10% to 99%) above which the node refuses clients, unless 4 GiB are free";
+    "disk.stop" = "90%", disk.stop as percent "PERCENT", Stay, NoRule: "Disk usage (10% to 99%) above which the disk takes no messages, unless 4 GiB are free";
     "log.filter" = "info", log.filter as log_filter "FILTER", Stay, NoRule: "Log filter, such as info or moim=debug";
     "log.format" = "text", log.format as log_format "text|json", Stay, NoRule: "Log format";
 } only_in_full_config {

@@ -75,6 +75,7 @@ impl From<ExternalChangeError> for CallError {
             ExternalChangeError::Refused(Refusal::NotFound) => Self::refused("not_found", why),
             ExternalChangeError::Refused(Refusal::Forbidden) => Self::refused("forbidden", why),
             ExternalChangeError::Refused(Refusal::Blocked) => Self::refused("blocked", why),
+            ExternalChangeError::DiskFull(_) => Self::refused("disk_full", why),
             ExternalChangeError::Refused(_)
             | ExternalChangeError::NotKnown(_)
             | ExternalChangeError::Unavailable(_) => Self::transient(why),

@@ -126,13 +126,16 @@ pub const APPLICATION_EVENT_CAUSE: &str = "application";
 pub const BACKEND_EVENT_CAUSE: &str = "backend";
 /// The event arrived during an election or a drain.
 pub const TRANSIENT_EVENT_CAUSE: &str = "unavailable";
+/// The cluster's disks are full, so any node would have refused the event.
+pub(crate) const DISK_FULL_EVENT_CAUSE: &str = "disk_full";
 /// All causes for refusing an event. Except for the first two, they are the error codes that clients receive.
-const EVENT_CAUSES: [&str; 17] = [
+const EVENT_CAUSES: [&str; 18] = [
     APPLICATION_EVENT_CAUSE,
     BACKEND_EVENT_CAUSE,
     TRANSIENT_EVENT_CAUSE,
     "bad_request",
     "blocked",
+    DISK_FULL_EVENT_CAUSE,
     "forbidden",
     "mid_reused",
     "not_found",

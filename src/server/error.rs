@@ -50,7 +50,7 @@ impl From<moim_raft::Error> for Error {
         match error {
             moim_raft::Error::Refused(why) => Self::Settings(rewrite_flags_as_fields(&why)),
             moim_raft::Error::Unavailable(why) => Self::Unavailable(why),
-            moim_raft::Error::Fatal(why) => Self::Failed(why),
+            moim_raft::Error::Fatal(why) | moim_raft::Error::DiskFull(why) => Self::Failed(why),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Tests what an operator sees when a node's disk fills up or fails. The tests mount a small tmpfs, and use `strace` to
 //! inject failures.
 //!
-//! By default, a node warns when its disk is 80 % full, and turns unready at 90 %.
+//! By default, a node warns when its disk is 80 % full, and refuses messages at 90 %. It turns unready when not even
+//! sessions fit, which on a disk this small is also at 90 %.
 
 use std::{
     fs::{self, OpenOptions},

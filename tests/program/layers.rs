@@ -48,7 +48,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "raft/src/state",
         "name_set running_count cluster session room read listing namespace_counts message user record_import replay \
-         dispatch command_cost command_events",
+         dispatch command_cost command_events full_disk",
     ),
 ];
 const MODULES_ABOVE_ALL_LAYERS: [&str; 5] = ["lib", "main", "examples", "docs", "build"];

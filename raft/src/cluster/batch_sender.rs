@@ -24,7 +24,6 @@ use super::{
 use crate::{
     codec::{self, EnvelopeKind},
     command::{Batch, Command, Incarnation},
-    disk::space::SpaceMonitor,
     error::{Error, Result},
     level,
     machine::Replica,
@@ -37,8 +36,6 @@ use crate::{
 const BATCH_SEND_TIMEOUT: Duration = Duration::from_secs(2);
 const BATCH_RETRY_DELAY: Duration = Duration::from_millis(20);
 const NEXT_INCARNATION_DELAY: Duration = Duration::from_millis(200);
-/// How long a leader with a full disk lets batches be retried, in case a node with free space takes over.
-const FULL_LEADER_RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// How often a removed node probes the others, and the timeout of each probe.
 const EXPULSION_PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -292,7 +289,7 @@ pub(crate) async fn stamp_and_append_batch(
     replica: &Replica,
     mut batch: Batch,
 ) -> Result<u64> {
-    refuse_growth_on_full_disk(&consensus.space, replica, &mut batch)?;
+    consensus.refuse_what_does_not_fit(replica, &mut batch)?;
     consensus.check_not_paused()?;
     batch.stamp = clock.batch_stamp();
     // The payload's spare capacity is freed, because the log's cache counts only an entry's length.
@@ -302,21 +299,4 @@ pub(crate) async fn stamp_and_append_batch(
         Ok(written) => Ok(written.log_id.index),
         Err(e) => Err(map_write_error(e)),
     }
-}
-
-/// While the disk is full, replaces commands that add data with [`Command::DiskFull`]. Refusing the whole batch would
-/// make its node retry it, which would block that node's later deletions.
-fn refuse_growth_on_full_disk(space: &SpaceMonitor, replica: &Replica, batch: &mut Batch) -> Result<()> {
-    let Some(full_for) = space.full_for() else { return Ok(()) };
-    let may_replace =
-        full_for >= FULL_LEADER_RETRY_WINDOW && replica.read(|state| state.cluster_supports(level::FULL_DISK_REFUSALS));
-    let mut growing = batch.commands.iter_mut().filter(|command| !command.works_on_full_disk()).peekable();
-    let adds_data = growing.peek().is_some();
-    // An exhausted disk has no space even for deletions.
-    let refuses_whole_batch = space.is_exhausted() || (adds_data && !may_replace);
-    if refuses_whole_batch {
-        return space.check_not_full();
-    }
-    growing.for_each(|command| *command = Command::DiskFull);
-    Ok(())
 }

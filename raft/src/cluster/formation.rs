@@ -226,7 +226,7 @@ impl Formation {
                 Ok(CallResponse::Probe(probed)) => nodes.push(probed),
                 Ok(_) => failure = Some(format!("{addr} sent a mismatched response")),
                 Err(Error::Refused(why)) => refusal = Some(why),
-                Err(Error::Unavailable(why) | Error::Fatal(why)) => failure = Some(why),
+                Err(e) => failure = Some(e.why().to_owned()),
             }
         }
         // This node's own response must not hide that the others refuse its secret.

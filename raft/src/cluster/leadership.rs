@@ -13,7 +13,7 @@
 //! - Leadership is transferred only to fit nodes, whether a drain, an operator or a membership change requests it. The
 //!   old leader checks this, because openraft lets a node take over even when its elections are disabled.
 //! - A leader transfers leadership when it becomes unfit, or is no longer a voter, since openraft would let it keep
-//!   leading. It also does when its disk is full. That does not count as unfit, because all disks may be full.
+//!   leading. It also does when its disk is fuller than the quorum's (`disk_quorum`).
 //! - A cluster is never left without a node that may lead. If a node with a wrong clock has the longest log, it leads
 //!   until another has caught up.
 
@@ -38,8 +38,6 @@ use crate::{
 const LEADER_FITNESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
 const UNFIT_LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The same delay for a leader whose disk is full. It is long, because the other disks may be full too.
-const FULL_DISK_LEADER_RETRY_DELAY: Duration = Duration::from_secs(30);
 const FIND_SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -67,11 +65,6 @@ impl fmt::Display for UnfitToLead {
             Self::Stalled => "it has stalled",
         })
     }
-}
-
-struct DueTransfer {
-    why: String,
-    retry_delay: Duration,
 }
 
 fn may_stand_after_failed_transfer(unfit: Option<UnfitToLead>) -> bool {
@@ -128,9 +121,9 @@ impl Leadership {
             let leads = self.consensus.leading_term().is_some();
             self.enable_openraft_election_timer(leads && may_stand_after_failed_transfer(unfit));
 
-            if let Some(DueTransfer { why, retry_delay }) = self.due_transfer(unfit, leads)
+            if let Some(why) = self.transfer_reason(unfit, leads)
                 && leads
-                && last_transfer.is_none_or(|at| at.elapsed() >= retry_delay)
+                && last_transfer.is_none_or(|at| at.elapsed() >= UNFIT_LEADER_RETRY_DELAY)
             {
                 last_transfer = Some(Instant::now());
                 tracing::warn!("this node is the leader but should not be: {why}. Transferring leadership");
@@ -140,16 +133,14 @@ impl Leadership {
         }
     }
 
-    fn due_transfer(&self, unfit: Option<UnfitToLead>, leads: bool) -> Option<DueTransfer> {
+    fn transfer_reason(&self, unfit: Option<UnfitToLead>, leads: bool) -> Option<String> {
         if let Some(why) = unfit {
-            return Some(DueTransfer { why: why.to_string(), retry_delay: UNFIT_LEADER_RETRY_DELAY });
+            return Some(why.to_string());
         }
         if leads && !self.consensus.is_voter(self.local.node()) {
-            let why = "it is no longer a voter".to_owned();
-            return Some(DueTransfer { why, retry_delay: UNFIT_LEADER_RETRY_DELAY });
+            return Some("it is no longer a voter".to_owned());
         }
-        let why = self.consensus.space.full_reason()?;
-        Some(DueTransfer { why, retry_delay: FULL_DISK_LEADER_RETRY_DELAY })
+        self.consensus.space.full_reason().filter(|_| self.consensus.is_fuller_than_quorum())
     }
 
     /// A failed transfer leaves the cluster without a leader: this node accepts no writes until it is elected again,
@@ -233,7 +224,7 @@ impl Leadership {
         }
     }
 
-    /// The first fit voter in succession order, preferably one that is not shutting down.
+    /// The first fit voter in succession order, preferably one that is not shutting down, and then one with space.
     fn best_successor(&self) -> Option<NodeId> {
         let me = self.local.node();
         let lags = self.consensus.replication_lags();
@@ -243,7 +234,9 @@ impl Leadership {
         let availabilities = self.replica.read(|state| state.availabilities());
         let (leaving, staying): (Vec<_>, Vec<_>) =
             candidates.partition(|id| availabilities.get(id) == Some(&Availability::Leaving));
-        let preferred = if staying.is_empty() { leaving } else { staying };
+        let mut preferred = if staying.is_empty() { leaving } else { staying };
+        let least_full = preferred.iter().map(|id| self.consensus.fullness_of(*id)).min()?;
+        preferred.retain(|id| self.consensus.fullness_of(*id) <= least_full);
         first_in_succession_order(me, preferred.into_iter().map(|id| (id, lags.get(&id).copied())))
     }
 }

@@ -71,6 +71,10 @@ impl PeerCallHandler {
             },
             // A test of whether large packets get through.
             CallRequest::Padding(_) => CallResponse::Arrived,
+            CallRequest::Fullness(theirs) => {
+                self.consensus.disks.record(from.node, theirs);
+                CallResponse::Fullness(self.consensus.space.fullness())
+            }
             CallRequest::Hashes => CallResponse::Hashes(self.replica.hashes()),
             CallRequest::Join { id, peer } => {
                 let is_forwarded = id != from.node;

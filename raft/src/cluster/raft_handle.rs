@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::{
+    disk_quorum::DiskQuorum,
     latency::Latency,
     limits::{
         HEARTBEAT_PAUSE_DURATION, HEARTBEAT_PAUSE_THRESHOLD, NO_QUORUM_TIMEOUT, NODE_UP_TIMEOUT,
@@ -45,8 +46,9 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct RaftHandle {
     pub raft: Raft<TypeConfig, StateMachine>,
-    /// Free space on the disk. No new data is appended while the disk is full.
+    /// Free space on this node's disk.
     pub space: SpaceMonitor,
+    pub disks: DiskQuorum,
     pub log: Log,
     pub probes: Probes,
     pub(super) connections: Arc<LivenessTracker>,
@@ -86,6 +88,7 @@ impl RaftHandle {
         Self {
             raft,
             space,
+            disks: DiskQuorum::default(),
             log,
             probes: Probes::default(),
             connections: local.liveness.clone(),

@@ -105,7 +105,7 @@ impl ClusterTimers {
 
             let has_quorum = self.refresh_last_contact().is_some_and(|at| now.duration_since(at) < NO_QUORUM_TIMEOUT);
             let leading_term = self.consensus.leading_term();
-            let no_space_reason = self.refuse_growth_on_full_disk(leading_term.is_some());
+            let no_space_reason = self.no_space_reason(leading_term.is_some());
             let can_commit = has_quorum && *self.started.borrow_and_update();
             let next_intake = match no_space_reason {
                 Some(why) => ProposalIntake::NoSpace { why },
@@ -161,16 +161,14 @@ impl ClusterTimers {
         contact
     }
 
-    /// Refuses new data if the disk is full. Returns the reason only if not even deletions fit.
-    fn refuse_growth_on_full_disk(&self, is_leader: bool) -> Option<String> {
-        let why = self.consensus.space.full_reason()?;
-        // While the cluster commits, a follower stores the other nodes' messages anyway, so refusing saves it nothing.
-        let is_follower_of_committing_cluster = !is_leader && self.proposals.stuck_for().is_none();
-        if is_follower_of_committing_cluster {
+    /// The reason to refuse all proposals, if not even deletions fit on the disk.
+    fn no_space_reason(&self, is_leader: bool) -> Option<String> {
+        // While the cluster commits, a follower stores the other nodes' entries anyway, so refusing saves it nothing.
+        let is_follower_of_committing_cluster = || !is_leader && self.proposals.stuck_for().is_none();
+        if !self.consensus.space.is_exhausted() || is_follower_of_committing_cluster() {
             return None;
         }
-        self.proposals.refuse_growth(&why);
-        self.consensus.space.is_exhausted().then_some(why)
+        self.consensus.space.full_reason()
     }
 
     /// Proposes this node's configured limits. First it records the cluster's limits, before the proposal changes them.

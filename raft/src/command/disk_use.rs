@@ -1,6 +1,19 @@
 //! Classifies commands by their effect on the disk: whether they add data, or delete what users wrote.
 
+use serde::{Deserialize, Serialize};
+
 use super::Command;
+
+/// What a disk still has space for. Nodes send this to each other, so never change the order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Fullness {
+    #[default]
+    HasSpace,
+    /// Usage exceeds `disk.stop`. There is space for sessions and deletions, but not for messages.
+    Full,
+    /// Only the space that a compaction needs is left, or less. It is kept for deletions.
+    Critical,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DiskUse {
@@ -8,15 +21,22 @@ enum DiskUse {
     /// Adds content and deletes its previous version.
     Replaces,
     Deletes,
-    /// Runs the cluster or ends something. It may write a little, but clients cannot repeat it without an `Adds`
-    /// command.
+    /// Lets clients connect and read. What it stores ends with a session, or is small and stored once per user or
+    /// membership. A worker's broadcasts count too: they expire, and refusing one would block its later operations.
+    Serves,
+    /// Runs the cluster or ends something. It may write a little, but clients cannot repeat it without an `Adds` or
+    /// `Serves` command.
     Neutral,
 }
 
 impl Command {
-    /// True if a leader with a full disk still appends this command.
-    pub(crate) fn works_on_full_disk(&self) -> bool {
-        matches!(self.disk_use(), DiskUse::Deletes | DiskUse::Neutral)
+    /// The fullest disk that still takes this command, whatever the state.
+    pub(crate) fn fullness_max(&self) -> Fullness {
+        match self.disk_use() {
+            DiskUse::Adds | DiskUse::Replaces => Fullness::HasSpace,
+            DiskUse::Serves => Fullness::Full,
+            DiskUse::Deletes | DiskUse::Neutral => Fullness::Critical,
+        }
     }
 
     /// True if this command leaves deleted content in the files, for a compaction to remove.
@@ -31,7 +51,8 @@ impl Command {
         use Command::*;
         match self {
             Delete { .. } | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. }
-            | DeleteReactions { .. } | RemoveReactions { .. } | Sweep(_) => DiskUse::Deletes,
+            | DeleteReactions { .. } | RemoveReactions { .. } | Sweep(_) | SetRoomData { data: None, .. }
+            | ChangeRoomData { data: None, .. } => DiskUse::Deletes,
 
             Edit { .. } | PostEdit { .. } | SetRoomData { .. } | ChangeRoomData { .. } | SetProfiles { .. } => DiskUse::Replaces,
 
@@ -43,11 +64,13 @@ impl Command {
             | DeclareAvailability(_) | Forget { .. } | Mute { .. } | Unmute { .. } | ExpireMutes
             | HideHistory { .. } => DiskUse::Neutral,
 
-            Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
-            | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }
-            | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | React { .. } | Read(_) | Block { .. }
-            | ChangeSocket { .. } | Broadcast { .. } | Emit { .. } | Import(_) | Noop | Rewritten { .. } | PostDirect { .. }
-            | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) | DescribeFromToken { .. } => DiskUse::Adds,
+            Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | DescribeFromToken { .. }
+            | EnsureProfile(_) | AwaitEnd(_) | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Read(_)
+            | React { remove: true, .. } | Block { remove: true, .. } | ChangeSocket { .. } | Worker(_) | Noop => DiskUse::Serves,
+
+            Join { .. } | Rejoin { .. } | Grant { .. } | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. }
+            | PostDirect { .. } | Rewritten { .. } | React { .. } | Block { .. } | Broadcast { .. } | Emit { .. } | Import(_)
+            | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) => DiskUse::Adds,
         }
     }
 }

@@ -1,19 +1,21 @@
 //! Monitors free disk space, so that a node can react before it runs out.
 //!
-//! A node exits if it cannot write its log, so it backs off while some space is left: it refuses commands that add
-//! data, transfers leadership and turns unready, until space is freed. The disk is then called *full*. The node keeps
-//! accepting replicated entries, because the other nodes would otherwise have to wait for it.
+//! A node exits if it cannot write its log, so a disk counts as *full* while some space is left. `cluster::disk_quorum`
+//! decides what follows from that. A full node keeps accepting replicated entries, because the other nodes would
+//! otherwise have to wait for it.
 //!
 //! Two files hold space back. The *start reserve* is deleted when a node starts on a full disk, because starting writes
 //! a few files. The *compaction reserve*, as large as the state, lets deletions, compactions and backups work on a full
 //! disk.
 
 mod compaction_reserve;
+mod full_marker;
 mod usage;
 
 use std::{
     fs::{self, File},
     io::{self, Write},
+    mem,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -25,13 +27,15 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
-pub(super) use self::compaction_reserve::COMPACTION_RESERVE_FILE;
+pub(super) use self::{compaction_reserve::COMPACTION_RESERVE_FILE, full_marker::FULL_MARKER_FILE};
 use self::{
     compaction_reserve::CompactionReserve,
-    usage::{DiskResource, DiskUsage},
+    full_marker::FullMarker,
+    usage::{AMPLE_FREE_BYTES, DiskResource, DiskUsage, allocated_bytes},
 };
 pub use self::{compaction_reserve::ReserveGuard, usage::used_percent};
 use crate::{
+    command::Fullness,
     disk::{self, DiskCapacity, quarantine, state_size::StateSize},
     error::{Error, Result},
 };
@@ -45,6 +49,8 @@ pub const RESERVE_BYTES: u64 = 4 << 20;
 const START_RESERVE_FILE: &str = "reserve";
 /// With less free space, a leader appends nothing at all. The log preallocates this much at a time.
 const EXHAUSTED_FREE_BYTES: u64 = 1 << 20;
+/// The database, the snapshots, the log and the reserve together take up to this multiple of the state's size.
+const DISK_BYTES_PER_STATE_BYTE: u64 = 5;
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The usage percentages above which a disk counts as low on space (`warn`) and as full (`stop`).
@@ -97,6 +103,7 @@ struct SpaceMonitorInner {
     thresholds: DiskThresholds,
     /// Unlike [`SpaceMonitor::level`], this does not anticipate a snapshot.
     measured_level: watch::Sender<DiskSpaceLevel>,
+    fullness: watch::Sender<Fullness>,
     scarcest: Mutex<DiskResource>,
     level_changed_at: Mutex<Instant>,
     is_exhausted: AtomicBool,
@@ -104,6 +111,7 @@ struct SpaceMonitorInner {
     state: StateSize,
     /// Held during file operations, so never lock it on a runtime thread.
     compaction_reserve: Mutex<CompactionReserve>,
+    full_marker: Mutex<FullMarker>,
 }
 
 impl SpaceMonitor {
@@ -122,15 +130,19 @@ impl SpaceMonitor {
     }
 
     pub fn new(dir: &Path, thresholds: DiskThresholds, state: StateSize) -> Self {
+        let full_marker = FullMarker::read(dir, thresholds.stop);
+        state.record_merge(full_marker.largest_merge().unwrap_or(0));
         Self(Arc::new(SpaceMonitorInner {
             dir: dir.to_path_buf(),
             thresholds,
             measured_level: watch::Sender::default(),
+            fullness: watch::Sender::default(),
             scarcest: Mutex::new(DiskResource::Bytes),
             level_changed_at: Mutex::new(Instant::now()),
             is_exhausted: AtomicBool::new(false),
             would_snapshot_fill: AtomicBool::new(false),
             compaction_reserve: Mutex::new(CompactionReserve::new(dir, state.clone())),
+            full_marker: Mutex::new(full_marker),
             state,
         }))
     }
@@ -143,6 +155,14 @@ impl SpaceMonitor {
 
     fn measured_level(&self) -> DiskSpaceLevel {
         *self.0.measured_level.borrow()
+    }
+
+    pub fn fullness(&self) -> Fullness {
+        *self.0.fullness.borrow()
+    }
+
+    pub fn watch_fullness(&self) -> watch::Receiver<Fullness> {
+        self.0.fullness.subscribe()
     }
 
     pub fn full_for(&self) -> Option<Duration> {
@@ -189,7 +209,7 @@ impl SpaceMonitor {
         self.0.compaction_reserve.lock().release()
     }
 
-    /// Explains why the node accepts no work, if the disk is full.
+    /// Explains what to do, if the disk is full.
     pub fn full_reason(&self) -> Option<String> {
         let DiskThresholds { stop, .. } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
@@ -212,12 +232,21 @@ impl SpaceMonitor {
         let scarcest = *self.0.scarcest.lock();
         (self.measured_level() == DiskSpaceLevel::Low).then(|| {
             format!(
-                "the disk holding this node's data directory {} {} (disk.warn): free up space, because the node \
-                 refuses clients above {stop} %",
+                "the disk holding this node's data directory {} {} (disk.warn): free up space, because it takes \
+                 no messages above {stop} %",
                 self.0.dir.display(),
                 scarcest.describe_usage(warn)
             )
         })
+    }
+
+    /// The size that the state can reach before the disk is full, if other programs' files stay as they are. The
+    /// node's own files count as free space, because they swell and shrink between compactions. Blocks.
+    pub fn state_bytes_max(&self) -> Option<u64> {
+        let disk = DiskCapacity::of(&self.0.dir)?;
+        let kept_free = (disk.bytes / 100 * 100_u64.saturating_sub(self.0.thresholds.stop)).min(AMPLE_FREE_BYTES);
+        let usable = (disk.free_bytes + allocated_bytes(&self.0.dir)).saturating_sub(kept_free);
+        Some(usable / DISK_BYTES_PER_STATE_BYTE)
     }
 
     pub fn check_not_full(&self) -> Result<()> {
@@ -256,7 +285,7 @@ impl SpaceMonitor {
         };
         let before = self.measured_level();
         let (used_percent, scarcest) = usage.scarcest();
-        let level = self.0.thresholds.classify(before, used_percent);
+        let level = self.classify_and_remember(before, used_percent);
         let would_fill = would_snapshot_exceed(self.0.thresholds.stop);
         self.0.would_snapshot_fill.store(would_fill || level == DiskSpaceLevel::Full, Ordering::Relaxed);
         if level != before {
@@ -266,8 +295,34 @@ impl SpaceMonitor {
         compaction_reserve.resize_file(self.full_for());
         let is_exhausted = DiskCapacity::of(&self.0.dir).is_some_and(|disk| disk.free_bytes < EXHAUSTED_FREE_BYTES);
         self.0.is_exhausted.store(is_exhausted, Ordering::Relaxed);
+        let fullness = match level {
+            DiskSpaceLevel::Full if is_exhausted || self.is_compaction_at_risk(&compaction_reserve) => {
+                Fullness::Critical
+            }
+            DiskSpaceLevel::Full => Fullness::Full,
+            DiskSpaceLevel::Low | DiskSpaceLevel::Enough => Fullness::HasSpace,
+        };
+        self.0.fullness.send_if_modified(|current| mem::replace(current, fullness) != fullness);
         if level != DiskSpaceLevel::Full && !has_start_reserve(&self.0.dir) {
             self.restore_start_reserve_if_it_fits(unallocated);
+        }
+    }
+
+    /// Blocks.
+    fn classify_and_remember(&self, before: DiskSpaceLevel, used_percent: u64) -> DiskSpaceLevel {
+        let mut marker = self.0.full_marker.lock();
+        let before = if marker.largest_merge().is_some() { DiskSpaceLevel::Full } else { before };
+        let level = self.0.thresholds.classify(before, used_percent);
+        marker.set((level == DiskSpaceLevel::Full).then(|| self.0.state.largest_merge()));
+        level
+    }
+
+    /// True if little more is left than a compaction needs in order to start. Blocks.
+    fn is_compaction_at_risk(&self, reserve: &CompactionReserve) -> bool {
+        match (reserve.available_bytes(), DiskCapacity::of(&self.0.dir)) {
+            (Some(available), Some(disk)) => available < self.snapshot_bytes() + disk.headroom_bytes() * 3 / 2,
+            // The copy that is being written takes its space only for a while.
+            _ => self.fullness() == Fullness::Critical,
         }
     }
 

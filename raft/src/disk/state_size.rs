@@ -50,7 +50,7 @@ impl StateSize {
     /// slot, so even deletions take space. The estimate allows for twice the largest merge so far, but for no more than
     /// the whole state, which sled pads by up to half.
     pub fn checkpoint_margin_bytes(&self) -> u64 {
-        let next_merge = self.0.journal.load(Relaxed) + 2 * self.0.largest_merge.load(Relaxed);
+        let next_merge = self.0.journal.load(Relaxed) + 2 * self.largest_merge();
         let padded_state = self.bytes() * 3 / 2;
         self.pending_disk_bytes() + next_merge.min(padded_state)
     }
@@ -58,7 +58,15 @@ impl StateSize {
     /// Records the journal's size, and how much merging it is expected to write.
     pub fn record_journal(&self, bytes: u64, merge_bytes: u64) {
         self.0.journal.store(bytes, Relaxed);
-        self.0.largest_merge.fetch_max(merge_bytes, Relaxed);
+        self.record_merge(merge_bytes);
+    }
+
+    pub fn record_merge(&self, bytes: u64) {
+        self.0.largest_merge.fetch_max(bytes, Relaxed);
+    }
+
+    pub fn largest_merge(&self) -> u64 {
+        self.0.largest_merge.load(Relaxed)
     }
 
     /// Records the [growth](super::kv::Kv::growth) of the applied state.

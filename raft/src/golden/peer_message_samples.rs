@@ -9,7 +9,7 @@ use super::{
 use crate::{
     codec,
     codec::EnvelopeKind,
-    command::Position,
+    command::{Fullness, Position},
     level::Levels,
     net::{
         BatchForwardResult, CallRequest, CallResponse, DurablePoint, FromLeader, Lane, Member, MembershipChange,
@@ -92,8 +92,10 @@ fn call_requests_match_golden_files() {
             CallRequest::HasLost { term: 5 },
             CallRequest::ParkTunnels(vec![[0xab; 16]]),
             CallRequest::Padding(vec![0; 3].into()),
+            CallRequest::Fullness(Fullness::Full),
         ],
     );
+    check_golden_variants("fullness", vec![Fullness::HasSpace, Fullness::Full, Fullness::Critical]);
 }
 
 #[test]
@@ -124,6 +126,7 @@ fn call_responses_match_golden_files() {
             CallResponse::Lost(Some(812)),
             CallResponse::Parking,
             CallResponse::Arrived,
+            CallResponse::Fullness(Fullness::Critical),
         ],
     );
     check_golden_variants(

@@ -250,7 +250,7 @@ impl Replica {
         if !self.is_playing() {
             return Ok(None);
         }
-        Ok(Some(Play::Commands(self.pair_with_tickets(batch, commands, tickets))))
+        Ok(Some(Play::Commands(Self::pair_with_tickets(batch, commands, tickets))))
     }
 
     /// Runs `change`, buffers the events that it adds, and records entry `id` as applied, all under one lock.
@@ -373,7 +373,6 @@ impl Replica {
 
     /// `tickets` are in the order of the batch's commands. A batch of another node has none.
     fn pair_with_tickets(
-        &self,
         batch: &Batch,
         commands: Vec<AppliedCommand>,
         tickets: Vec<Ticket>,
@@ -382,7 +381,7 @@ impl Replica {
         let mut next_ticket = |command: &Command| match tickets.next() {
             // A leader with a full disk has replaced the proposed command.
             Some(ticket) if matches!(command, Command::DiskFull) => {
-                self.proposals.fail_for_full_leader(ticket);
+                ticket.resolve(Err(Error::disk_full()));
                 Ticket::fire_and_forget()
             }
             Some(ticket) => ticket,

@@ -29,19 +29,12 @@ struct Proposal {
     queued_at: Instant,
 }
 
-/// Commands that add data are refused for a while, because a disk is full.
-struct GrowthRefusal {
-    why: String,
-    until: Instant,
-}
-
 pub struct ProposalQueue {
     priority: VecDeque<Proposal>,
     normal: VecDeque<Proposal>,
     bytes: usize,
     temporary_refusal: Option<String>,
     permanent_refusal: Option<String>,
-    refusing_growth: Option<GrowthRefusal>,
 }
 
 impl ProposalQueue {
@@ -52,7 +45,6 @@ impl ProposalQueue {
             bytes: 0,
             temporary_refusal: Some(why.to_owned()),
             permanent_refusal: None,
-            refusing_growth: None,
         }
     }
 
@@ -66,11 +58,6 @@ impl ProposalQueue {
             return Some(Error::unavailable(format!(
                 "the cluster is at level {level} until all of its nodes run a version that supports level {needs}"
             )));
-        }
-        if let Some(why) = self.growth_refusal()
-            && !command.works_on_full_disk()
-        {
-            return Some(Error::unavailable(why));
         }
         if let Some(why) = self.permanent_refusal.as_deref().or(self.temporary_refusal.as_deref()) {
             return Some(Error::unavailable(why));
@@ -124,15 +111,6 @@ impl ProposalQueue {
     /// Refuses all further commands, even after [`ProposalQueue::start_accepting`].
     pub fn close(&mut self, why: &str) {
         self.permanent_refusal = Some(why.to_owned());
-    }
-
-    pub fn growth_refusal(&self) -> Option<&str> {
-        let GrowthRefusal { why, until } = self.refusing_growth.as_ref()?;
-        (Instant::now() < *until).then_some(why.as_str())
-    }
-
-    pub fn refuse_growth(&mut self, why: &str, until: Instant) {
-        self.refusing_growth = Some(GrowthRefusal { why: why.to_owned(), until });
     }
 
     pub fn start_accepting(&mut self) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Store;
+use super::{StateGrowth, Store};
 use crate::disk::DiskCapacity;
 
 /// A node's disk usage and proposal backlog.
@@ -19,6 +19,9 @@ pub struct StoreGauges {
     pub disk_files: u64,
     /// Number of files that this node can still create.
     pub disk_free_files: u64,
+    /// True while full disks make the cluster refuse messages.
+    pub is_cluster_full: bool,
+    pub growth: StateGrowth,
 }
 
 impl Store {
@@ -37,6 +40,8 @@ impl Store {
             disk_free_bytes: disk.free_bytes,
             disk_files: disk.files,
             disk_free_files: disk.free_files,
+            is_cluster_full: self.is_cluster_full(),
+            growth: self.growth(),
         }
     }
 }

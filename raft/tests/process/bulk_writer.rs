@@ -46,7 +46,7 @@ async fn retry_until_quorum<T, F: Future<Output = moim_raft::Result<T>>>(
 ) -> moim_raft::Result<T> {
     loop {
         match attempt().await {
-            Err(Error::Unavailable(_)) => sleep(WRITE_RETRY_DELAY).await,
+            Err(Error::Unavailable(_) | Error::DiskFull(_)) => sleep(WRITE_RETRY_DELAY).await,
             done => return done,
         }
     }

@@ -202,7 +202,7 @@ async fn a_single_node_whose_disk_fills_up_refuses_writes_until_there_is_space()
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
-    for part in ["unavailable", "more than 90 % full", "free up space"] {
+    for part in ["disk full", "disk.stop", "nothing was stored"] {
         assert!(refusal.contains(part), "{refusal}");
     }
     nearly_full.free_space_and_assert_recovery().await;

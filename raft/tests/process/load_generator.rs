@@ -204,7 +204,7 @@ async fn run_proposer(
         match outcome {
             Ok(applied) if matches!(applied.reply, Reply::Refused(Refusal::Moved)) => return Ok(()),
             Ok(_) => {}
-            Err(Error::Unavailable(_)) => sleep(WRITE_RETRY_DELAY).await,
+            Err(Error::Unavailable(_) | Error::DiskFull(_)) => sleep(WRITE_RETRY_DELAY).await,
             Err(why) => return Err(why),
         }
         if load.pause_ms > 0 {
@@ -218,6 +218,7 @@ fn outcome_line(proposer: &str, n: u64, outcome: &moim_raft::Result<AppliedComma
     match outcome {
         Ok(applied) if matches!(applied.reply, Reply::Refused(_)) => format!("refused {proposer} {n}"),
         Ok(applied) => format!("ack {proposer} {n} {}", applied.position.0),
+        Err(Error::DiskFull(_)) => format!("refused {proposer} {n}"),
         Err(Error::Unavailable(_)) => format!("unknown {proposer} {n}"),
         Err(why) => format!("trouble {proposer} {n} {why}"),
     }

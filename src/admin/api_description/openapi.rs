@@ -34,7 +34,7 @@ struct OpenApiCommonError {
     applies: fn(&Route) -> bool,
 }
 
-const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 8] = [
+const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 9] = [
     OpenApiCommonError {
         status: "400",
         codes: &["bad_request"],
@@ -90,6 +90,12 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 8] = [
                 respond. A retry may succeed. With `executed: false`, the request had no effect and \
                 can be sent to another node.",
         applies: |route| route.requirement > Requirement::Process || route.query_keys().contains(&"consistency"),
+    },
+    OpenApiCommonError {
+        status: "507",
+        codes: &["disk_full"],
+        description: "The change would add data, and the cluster's disks are full. It was not made.",
+        applies: |route| route.is_privileged(),
     },
 ];
 

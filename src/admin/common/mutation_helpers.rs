@@ -121,6 +121,7 @@ impl From<ExternalChangeError> for AdminFailure {
             ExternalChangeError::NotKnown(nodes) if nodes.is_empty() => Self::not_executed(message),
             ExternalChangeError::Refused(_) | ExternalChangeError::NotKnown(_) => change_refused_error(message),
             ExternalChangeError::Unavailable(_) => Self::service_unavailable(message),
+            ExternalChangeError::DiskFull(_) => Self::new(StatusCode::INSUFFICIENT_STORAGE, "disk_full", message),
         }
     }
 }

@@ -24,8 +24,8 @@ use crate::{
         upgrade::UpgradeClientImpact,
     },
     observe::{
-        health::Cause, metrics::PortCertificateExpiry, process_usage::process_usage, recent_messages::MessageTraffic,
-        service::ServiceStatus,
+        data_growth::DataGrowth, health::Cause, metrics::PortCertificateExpiry, process_usage::process_usage,
+        recent_messages::MessageTraffic, service::ServiceStatus,
     },
     peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     tls::PortTls,
@@ -106,6 +106,8 @@ pub struct SnapshotStatus {
 pub struct NodeVitals {
     /// Usage of the disk that holds the data directory, in percent.
     disk: Option<u8>,
+    /// `null` if the node's version does not report it.
+    pub(crate) data: Option<DataGrowth>,
     /// Slowest commit and slowest disk sync in the last 15 to 30 seconds, in milliseconds.
     commit_ms: u64,
     sync_ms: u64,
@@ -134,8 +136,10 @@ impl NodeVitals {
         let (commit, sync) = metrics.slowest_commit_and_sync();
         let queue_entry = |QueueAge { queue, age, .. }| (queue.to_owned(), age.as_millis() as u64);
         let worker_entry = |WorkerEventAge { id, age, .. }| (id.to_string(), age.as_millis() as u64);
+        let usage = node.disk_usage.read(&node.store, &node.config.data).await;
         Self {
-            disk: node.disk_usage.read(&node.store, &node.config.data).await.used_percent,
+            disk: usage.used_percent,
+            data: Some(usage.gauges.growth.into()),
             commit_ms: commit.as_millis() as u64,
             sync_ms: sync.as_millis() as u64,
             replays_refused: metrics.refused_replay_count(),
@@ -184,6 +188,9 @@ impl NodeStatusReport {
             _ => None,
         };
 
+        let is_full = node.store.is_cluster_full() || status.disk_full.is_some();
+        let growth_warning = vitals.data.filter(|_| !is_full).and_then(|data| data.warning());
+
         let ready = unready_reasons.is_empty();
         let withdrawal = node.health.withdrawal();
         let is_unready_only_by_withdrawal = ready && withdrawal.is_some();
@@ -203,7 +210,7 @@ impl NodeStatusReport {
             draining: node.health.is_draining(),
             ready,
             why,
-            warnings: stall_warning.into_iter().chain(node_warnings(node, &status)).collect(),
+            warnings: stall_warning.into_iter().chain(growth_warning).chain(node_warnings(node, &status)).collect(),
             note: status.learner,
             vitals: Some(vitals),
             upgraded: node.upgrade.client_impact(),

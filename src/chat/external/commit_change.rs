@@ -29,6 +29,17 @@ pub enum ExternalChangeError {
     NotKnown(Vec<String>),
     /// There was no response in time. The change may have been made, or may be made later.
     Unavailable(String),
+    /// The cluster has no space for it, and nothing was changed.
+    DiskFull(String),
+}
+
+impl From<moim_raft::Error> for ExternalChangeError {
+    fn from(error: moim_raft::Error) -> Self {
+        match error {
+            moim_raft::Error::DiskFull(why) => Self::DiskFull(why),
+            error => Self::Unavailable(error.why().to_owned()),
+        }
+    }
 }
 
 impl fmt::Display for ExternalChangeError {
@@ -55,7 +66,7 @@ impl fmt::Display for ExternalChangeError {
                 let nodes = nodes.join(", ");
                 return write!(f, "this needs a newer version of moim on {nodes}; nothing was changed");
             }
-            Self::Unavailable(why) => why,
+            Self::Unavailable(why) | Self::DiskFull(why) => why,
         })
     }
 }
@@ -67,8 +78,7 @@ impl Chat {
         let timeout_message =
             "the log is not accepting writes; the change will be applied as soon as there is a quorum";
         let applied = timeout(CHANGE_COMMIT_TIMEOUT, self.store.propose_and_wait(command)).await;
-        let applied = applied.map_err(|_| ExternalChangeError::Unavailable(timeout_message.to_owned()))?;
-        let applied = applied.map_err(|e| ExternalChangeError::Unavailable(e.why().to_owned()))?;
+        let applied = applied.map_err(|_| ExternalChangeError::Unavailable(timeout_message.to_owned()))??;
         match &applied.reply {
             Reply::Refused(refusal) => Err(ExternalChangeError::Refused(*refusal)),
             _ => Ok(applied),

@@ -13,7 +13,7 @@ use moim_raft::command::User;
 
 use crate::{
     deploy::evidence::MessageCause,
-    limits::outcomes::{TRANSIENT_EVENT_CAUSE, event_cause},
+    limits::outcomes::{DISK_FULL_EVENT_CAUSE, TRANSIENT_EVENT_CAUSE, event_cause},
     session::Sessions,
 };
 
@@ -60,7 +60,7 @@ impl WriteWitness {
             Writer::Authenticated => self.has_joined.load(Relaxed),
             Writer::Unverified | Writer::NewGuest | Writer::Stale => false,
         };
-        if is_known && code != TRANSIENT_EVENT_CAUSE {
+        if is_known && ![TRANSIENT_EVENT_CAUSE, DISK_FULL_EVENT_CAUSE].contains(&code) {
             self.record(user, MessageCause::Refused(event_cause(code)));
         }
     }

@@ -64,10 +64,10 @@ pub const MID_REUSED_REFUSAL: ChatRefusal =
     permanent("mid_reused", "this mid was used for another message; make a new one for each message");
 pub const SESSION_MOVED_REFUSAL: ChatRefusal =
     retryable("unavailable", "another connection has taken over this session");
-pub const STORE_UNAVAILABLE: ChatRefusal = retryable(
-    "unavailable",
-    "no quorum responded in time, or the cluster is overloaded or has a full disk; the outcome is not known",
-);
+pub const STORE_UNAVAILABLE: ChatRefusal =
+    retryable("unavailable", "no quorum responded in time, or the cluster is overloaded; the outcome is not known");
+pub(crate) const DISK_FULL_REFUSAL: ChatRefusal =
+    permanent("disk_full", "the server's disks are full, so nothing was stored; its operator has to free up space");
 pub const BACKEND_UNAVAILABLE: ChatRefusal =
     retryable("unavailable", "the server's backend is not available now; send this again later");
 pub const READS_OVERLOADED: ChatRefusal =

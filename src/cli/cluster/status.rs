@@ -5,6 +5,7 @@ pub mod worker_stops;
 mod worker_table;
 
 use std::{
+    cmp::Reverse,
     io::{IsTerminal, stdout},
     path::PathBuf,
     time::Duration,
@@ -26,12 +27,13 @@ use crate::{
         deploy::deploy_check::{check_all_nodes, read_saved_status},
         format_table, print_stdout,
         terminal::{
-            output::{pluralize, print_or_exit_if_closed, terminal_line_width, wrap_lines},
+            output::{format_byte_size, pluralize, print_or_exit_if_closed, terminal_line_width, wrap_lines},
             stop_signal::catch_stop_signal,
             terminal_screen::{AlternateScreen, TerminalColour, colour_lines},
         },
     },
     limits::outcomes::{NodeOutcomes, Outcomes},
+    observe::data_growth::DataGrowth,
 };
 
 const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -194,11 +196,26 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
         text += &format!("warning: {warning}\n");
     }
     text.extend(level_holders::describe_level_holders(cluster));
+    text.extend(describe_data_growth(&cluster.nodes));
     if let Some(backup) = &cluster.last_backup {
         text += &format!("last backup {} ago\n", format_duration(backup.ago / 1000));
     }
     text += &format!("term {}, applied {}\n", cluster.term, cluster.applied);
     text + &worker_table::render_worker_table(cluster)
+}
+
+/// All nodes have the same data, so this shows the one whose disk fills first, or else the fastest growth.
+fn describe_data_growth(nodes: &[NodeStatus]) -> Option<String> {
+    let reports = nodes.iter().filter_map(|node| node.vitals.as_ref()?.data);
+    let DataGrowth { bytes, daily_bytes, days_left } =
+        reports.min_by_key(|data| (data.days_left.unwrap_or(u64::MAX), Reverse((data.daily_bytes, data.bytes))))?;
+    let size = format_byte_size(bytes);
+    let sign = if daily_bytes < 0 { '-' } else { '+' };
+    let growth = format_byte_size(daily_bytes.unsigned_abs());
+    Some(match days_left {
+        Some(days) => format!("data {size}, {sign}{growth} a day, disk space for {}\n", pluralize(days, "more day")),
+        None => format!("data {size}, {sign}{growth} in the last day\n"),
+    })
 }
 
 fn proxy_hint(nodes: &[NodeStatus]) -> Option<String> {

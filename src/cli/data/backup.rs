@@ -182,5 +182,6 @@ mod tests {
         assert!(omitted_sessions_text(&counts).starts_with("1 session is"));
         assert_eq!(format_byte_size(1), "1 KiB");
         assert_eq!(format_byte_size(3 << 20), "3.0 MiB");
+        assert_eq!(format_byte_size(5 << 29), "2.5 GiB");
     }
 }

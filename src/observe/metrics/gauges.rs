@@ -19,6 +19,7 @@ use crate::{
 };
 
 pub(super) const STARTS_METRIC: &str = "moim_starts_total";
+const SECONDS_PER_DAY: u64 = 86_400;
 /// Client transports, in the order of [`TransportCounts`].
 const TRANSPORT_LABELS: [&str; 2] = ["websocket", "polling"];
 const TLS_PORT_LABELS: [&str; 3] = ["client", "admin", "peer"];
@@ -65,6 +66,10 @@ pub(super) struct Gauges {
     disk_free_bytes: IntGauge,
     disk_files: IntGauge,
     disk_free_files: IntGauge,
+    disk_full: IntGauge,
+    disk_time_left: IntGauge,
+    state_bytes: IntGauge,
+    state_growth: IntGauge,
     sockets: IntGauge,
     ready: IntGauge,
     stall: IntGaugeVec,
@@ -122,6 +127,13 @@ impl Gauges {
             disk_free_bytes: factory.gauge("moim_disk_free_bytes", "Disk space available to the node."),
             disk_files: factory.gauge("moim_disk_files", "Total inodes; 0 if unlimited."),
             disk_free_files: factory.gauge("moim_disk_free_files", "Inodes available to the node."),
+            disk_full: factory.gauge("moim_disk_full", "1 while full disks make the cluster refuse messages."),
+            disk_time_left: factory.gauge(
+                "moim_disk_time_left_seconds",
+                "Forecast of the time until the disk is full, or -1 without one.",
+            ),
+            state_bytes: factory.gauge("moim_state_bytes", "Size of the stored data."),
+            state_growth: factory.gauge("moim_state_daily_growth_bytes", "Growth of the stored data per day."),
             sockets: factory.gauge("moim_sockets", "Sessions attached to this node."),
             ready: factory.gauge("moim_ready", "1 while /readyz succeeds, otherwise 0."),
             term: factory.gauge("moim_raft_term", "Current Raft term."),
@@ -203,6 +215,14 @@ impl Gauges {
         set(&self.disk_free_bytes, store_gauges.disk_free_bytes);
         set(&self.disk_files, store_gauges.disk_files);
         set(&self.disk_free_files, store_gauges.disk_free_files);
+        set(&self.disk_full, u64::from(store_gauges.is_cluster_full));
+        let growth = store_gauges.growth;
+        set(&self.state_bytes, growth.bytes);
+        self.state_growth.set(growth.daily_bytes);
+        match growth.days_left {
+            Some(days) => set(&self.disk_time_left, days.saturating_mul(SECONDS_PER_DAY)),
+            None => self.disk_time_left.set(-1),
+        }
         set(&self.last_backup, last_backup_at.unwrap_or_default() / 1000);
         raise_to(&self.bus_dropped, *bus_dropped);
         raise_to(&self.starts, *starts);

@@ -34,9 +34,17 @@ function nodeCard(node) {
       disk: ifKnown(vitals?.disk, (percent) => `${percent} % full`),
       memory: ifKnown(vitals?.memory, formatBytes),
       acks: ifKnown(vitals?.messages?.ack_p50_ms, formatLatency),
+      ...(vitals?.data && growthProperties(vitals.data)),
     }),
     element("p", "actions", ...nodeActions(node)),
   ));
+}
+
+/** @param {{ bytes: number, daily_bytes: number, days_left: number | null }} data */
+function growthProperties({ bytes, daily_bytes: daily, days_left: days }) {
+  const growth = `${daily < 0 ? "−" : "+"}${formatBytes(Math.abs(daily))}`;
+  const trend = days === null ? { "last day": growth } : { "per day": growth, "space for": count(days, "day") };
+  return { data: formatBytes(bytes), ...trend };
 }
 
 function stateOf(node) {

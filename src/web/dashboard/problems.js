@@ -3,6 +3,7 @@
 // Present problems, one sentence for each, the worst first.
 
 const DISK_FULL = 80; // percent
+const REFUSING = "messages are refused"; // how the warning about full disks begins
 const SLOW_COMMIT = 1000; // milliseconds
 const SLOW_SYNC = 250;
 
@@ -29,7 +30,7 @@ function problemsOf(cluster) {
     if (ready === null) add("bad", name, node.restarts ? [" was stopped, and has not come back", " were stopped, and have not come back"] : [" is not responding", " are not responding"]);
     else if (!ready && !node.draining) add("bad", name, [" is not ready: ", " are not ready: "], why.join("; "));
     if (note) add("wait", name, [" has no vote: ", " have no vote: "], note);
-    for (const warning of warnings ?? []) add("wait", name, [": ", ": "], warning);
+    for (const warning of warnings ?? []) add(warning.startsWith(REFUSING) ? "bad" : "wait", name, [": ", ": "], warning);
     const isFull = [...(why ?? []), ...(warnings ?? [])].some((reason) => reason.includes("disk"));
     for (const trouble of vitals ? troubles(node, isFull) : []) add("wait", name, [": ", ": "], trouble);
   }

@@ -36,6 +36,7 @@ const disk = (bytes, files) => ({
   moim_disk_files: always(100),
   moim_disk_free_files: always(files),
 });
+const diskTimeLeft = (values) => ({ moim_disk_time_left_seconds: values });
 const backlog = (age, bytes) => ({
   moim_webhook_backlog_age_seconds: always(age),
   moim_webhook_backlog_bytes: always(bytes),
@@ -90,6 +91,11 @@ const CASES = {
     fires: [disk(10, 50), disk(50, 10)],
     quiet: [disk(30, 30), { ...disk(50, 0), moim_disk_files: always(0) }],
   },
+  MoimDiskFullSoon: {
+    fires: [always(13 * 86400), always(0)].map(diskTimeLeft),
+    quiet: [always(-1), always(14 * 86400), briefly(0, 90 * 86400)].map(diskTimeLeft),
+  },
+  MoimDiskFull: onSeries("moim_disk_full", always(1), briefly(1, 0)),
   MoimDiskSlow: {
     fires: [latencies("moim_sync_seconds_bucket", 90)],
     quiet: [latencies("moim_sync_seconds_bucket", 99.5)],

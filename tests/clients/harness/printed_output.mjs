@@ -12,6 +12,7 @@ const VARIABLE = [
   [/\b(at:|term|applied|sent) \d+/g, "$1 N"],
   [/("(?:applied|entries)": ?)\d+/g, (_all, key) => `${key}0`],
   [/\b(after|took) \d+\.\d s/g, "$1 TIME"],
+  [/^data \d+ KiB, [+-]\d+ KiB/gm, "data SIZE, GROWTH"],
   [/its log ends: .+/g, "its log ends: LINE"],
   // In a row of "moim status": the star of the leader, the lag and the uptime.
   [/^(NODE +voter)[ *]+(\w+) +\d+ (.*?) (\d+m )?\d+s$/gm, "$1 $2 N $3 TIME"],

@@ -27,14 +27,16 @@ const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// The names allowed in a directory without an identity file: a node's own files, and a file system's `lost+found`.
-const DATA_DIRECTORY_ALLOWED_NAMES: [&str; 15] = [
+const DATA_DIRECTORY_ALLOWED_NAMES: [&str; 17] = [
     DATA_DIRECTORY_LOCK_FILE,
     disk::address_file::ADDRESS_FILE,
     disk::last_backup_file::LAST_BACKUP_FILE,
     disk::role_file::ROLE_FILE,
     disk::served_settings_file::SERVED_SETTINGS_FILE,
+    disk::size_history::SIZE_HISTORY_FILE,
     "reserve",
     disk::space::COMPACTION_RESERVE_FILE,
+    disk::space::FULL_MARKER_FILE,
     "compacted",
     "events",
     "log",

@@ -65,6 +65,11 @@ impl CompactionReserve {
         remaining_reserve.max(next_checkpoint_bytes)
     }
 
+    /// The free space that a release would leave. `None` while the reserve is released.
+    pub fn available_bytes(&self) -> Option<u64> {
+        (self.usage_at_release.strong_count() == 0).then(|| self.free_bytes() + self.file_bytes())
+    }
+
     pub fn release(&mut self) -> ReserveGuard {
         let usage = self.usage_at_release.upgrade().unwrap_or_else(|| {
             let unreserved_bytes = self.free_bytes().saturating_sub(self.unallocated_bytes());

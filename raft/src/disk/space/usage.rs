@@ -1,6 +1,6 @@
 //! Measures how much of a file system's bytes and inodes are in use.
 
-use std::{io, path::Path};
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 /// With this much free space a disk never counts as full, because 10% of a large disk is more than a node ever writes.
 pub(super) const AMPLE_FREE_BYTES: u64 = 4 << 30;
@@ -36,6 +36,17 @@ impl DiskResource {
 /// If the file system cannot be queried.
 pub fn used_percent(dir: &Path) -> io::Result<u64> {
     DiskUsage::of(dir, 0).map(|usage| usage.bytes_percent.max(usage.files_percent))
+}
+
+/// The space that the files below `dir` take, as `du` reports it. Files that cannot be read are skipped.
+pub(super) fn allocated_bytes(dir: &Path) -> u64 {
+    const BLOCK_BYTES: u64 = 512;
+    let bytes_of = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => allocated_bytes(&entry.path()),
+        Ok(metadata) => metadata.blocks() * BLOCK_BYTES,
+        Err(_) => 0,
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().map(bytes_of).sum()
 }
 
 /// Usage of a file system. Space reserved for root counts as neither used nor free.

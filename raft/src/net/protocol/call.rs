@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::membership::{Member, MembershipChange};
 use crate::{
+    command::Fullness,
     disk::identity::{ClusterId, FoundingMembers},
     net::transport::tunnel::upgrade_in_place::TunnelId,
     raft::{NodeId, Peer},
@@ -43,6 +44,8 @@ pub enum CallRequest {
     ParkTunnels(Vec<TunnelId>),
     /// Checks that a large request arrives. Response: [`CallResponse::Arrived`].
     Padding(Bytes),
+    /// Reports how full the sender's disk is. Response: [`CallResponse::Fullness`], with the receiver's.
+    Fullness(Fullness),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +66,7 @@ pub enum CallResponse {
     Lost(Option<u64>),
     Parking,
     Arrived,
+    Fullness(Fullness),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -72,6 +72,13 @@ impl State {
         }
     }
 
+    /// True if `user` has sent a message with this `mid` within the deduplication window.
+    pub(in crate::state) fn is_mid_taken(&self, ns: &Namespace, user: &User, mid: Option<&str>) -> bool {
+        let Some(mid) = mid else { return false };
+        let record = self.get_row::<MidRecord>(&keys::mid_row_key(user, &self.mid_in_namespace(ns, mid)));
+        record.is_some_and(|record| self.is_in_mid_window(record.at))
+    }
+
     /// The stored form of a `mid` includes the namespace, because one user name in two namespaces may be two people.
     pub(super) fn mid_in_namespace<'a>(&self, ns: &Namespace, mid: &'a str) -> Cow<'a, str> {
         if ns.as_str() != "/" && self.cluster_supports(level::SCOPED_MIDS) {

@@ -29,7 +29,7 @@ use crate::{
         timers::{ClusterTimers, LimitAgreement},
     },
     command::NodeInfo,
-    disk::snapshot,
+    disk::{size_history::SizeHistory, snapshot},
     machine::{Play, Replica},
     net::{Peers, RaftConsensus, serve},
     store::{
@@ -121,11 +121,13 @@ impl StartedRaftParts {
             last_contact,
             request_handler,
             compaction: CompactionState::open(&config.data),
+            size_history: Mutex::new(SizeHistory::read(&config.data)),
             tasks,
         }));
         store.0.tasks.spawn(store.clone().run_node(cluster.formation, config.join, sender));
         store.0.tasks.spawn(store.clone().run_compactions(retention));
         store.0.tasks.spawn(store.clone().run_periodic_checkpoints());
+        store.0.tasks.spawn(store.clone().record_state_sizes());
         (store, feeds)
     }
 
@@ -219,6 +221,7 @@ impl StartedRaftParts {
         let consensus = &self.consensus;
         tasks.spawn(consensus.clone().run_heartbeat_loop(config.heartbeat));
         tasks.spawn(consensus.space.clone().run());
+        tasks.spawn(consensus.disks.clone().run(cluster.leader.clone()));
         tasks.spawn(consensus.probes.clone().run(consensus.clone(), self.network.clone()));
         tasks.spawn(cluster.progress.clone().run(cluster.leader.clone()));
         tasks.spawn(cluster.rollback.clone().run());
