@@ -234,6 +234,8 @@ features! {
     MEMBER_EVENT_EXPIRY = 23;
     /// The state records operators' erasures apart from edits, authors' deletions and trims.
     SEPARATE_ERASURES = 23;
+    /// A broadcast that is kept for no time takes no space. A client that misses it cannot recover.
+    UNSTORED_BROADCASTS = 23;
 }
 
 /// An inclusive range of levels.

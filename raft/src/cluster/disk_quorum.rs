@@ -6,7 +6,7 @@
 //! | the quorum | the cluster takes | a node that is fuller than the quorum |
 //! | --- | --- | --- |
 //! | has space | everything | transfers leadership, and turns unready |
-//! | is full | sessions, read marks and deletions | likewise |
+//! | is full | sessions, read marks, deletions and unstored broadcasts | likewise |
 //! | is critical | deletions; critical nodes are unready | |
 //!
 //! While any disk is full, the nodes tell each other their fullness. It stays out of the log, which a full leader may
@@ -138,6 +138,9 @@ impl RaftHandle {
             return Ok(());
         }
         let Some(term) = self.leading_term() else { return Ok(()) };
+        if quorum != Fullness::HasSpace {
+            batch.commands.iter_mut().for_each(Command::skip_storing_broadcast);
+        }
         let awaits_successor = fullness > quorum && {
             let waited = self.disks.time_as_full_leader(term).min(self.space.full_for().unwrap_or_default());
             waited < FULL_LEADER_RETRY_WINDOW

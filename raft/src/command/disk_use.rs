@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Command;
+use super::{Command, WorkerOperation};
 
 /// What a disk still has space for. Nodes send this to each other, so never change the order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ enum DiskUse {
     Replaces,
     Deletes,
     /// Lets clients connect and read. What it stores ends with a session, or is small and stored once per user or
-    /// membership. A worker's broadcasts count too: they expire, and refusing one would block its later operations.
+    /// membership. Broadcasts count too, because a full disk does not [store](Command::skip_storing_broadcast) them.
     Serves,
     /// Runs the cluster or ends something. It may write a little, but clients cannot repeat it without an `Adds` or
     /// `Serves` command.
@@ -36,6 +36,20 @@ impl Command {
             DiskUse::Adds | DiskUse::Replaces => Fullness::HasSpace,
             DiskUse::Serves => Fullness::Full,
             DiskUse::Deletes | DiskUse::Neutral => Fullness::Critical,
+        }
+    }
+
+    /// Makes an application's broadcast reach only connected clients. Refusing it would stop the application, and
+    /// storing it would use up the space that sessions and compactions need.
+    pub(crate) fn skip_storing_broadcast(&mut self) {
+        match self {
+            Self::Broadcast { keep_ms, .. } => *keep_ms = 0,
+            Self::Worker(command) => {
+                if let WorkerOperation::Broadcast { keep_ms, .. } = &mut command.operation {
+                    *keep_ms = 0;
+                }
+            }
+            _ => {}
         }
     }
 
@@ -66,10 +80,11 @@ impl Command {
 
             Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | DescribeFromToken { .. }
             | EnsureProfile(_) | AwaitEnd(_) | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Read(_)
-            | React { remove: true, .. } | Block { remove: true, .. } | ChangeSocket { .. } | Worker(_) | Noop => DiskUse::Serves,
+            | React { remove: true, .. } | Block { remove: true, .. } | ChangeSocket { .. } | Broadcast { .. } | Worker(_)
+            | Noop => DiskUse::Serves,
 
             Join { .. } | Rejoin { .. } | Grant { .. } | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. }
-            | PostDirect { .. } | Rewritten { .. } | React { .. } | Block { .. } | Broadcast { .. } | Emit { .. } | Import(_)
+            | PostDirect { .. } | Rewritten { .. } | React { .. } | Block { .. } | Emit { .. } | Import(_)
             | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) => DiskUse::Adds,
         }
     }

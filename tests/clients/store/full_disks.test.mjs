@@ -13,6 +13,7 @@ import { openDashboard } from "../harness/dashboard.mjs";
 import { http } from "../harness/http.mjs";
 import { stayed, upgrade } from "../harness/in_place.mjs";
 import { eventually } from "../harness/wait.mjs";
+import { Application } from "../workers/support/harness.mjs";
 
 /// Long messages in few rooms are the worst case: each checkpoint writes most of sled's leaves again.
 const ROOMS = 6;
@@ -275,6 +276,40 @@ test(
       });
     },
     FULL.settings,
+  ),
+);
+
+test(
+  "a worker's broadcasts are delivered on a full disk, but take no space",
+  withSmallDisks(
+    1,
+    async ({ cluster, cleanup }) => {
+      const [node] = cluster.nodes;
+      const app = new Application(cluster);
+      cleanup(() => app.close());
+      await app.start("rooms", { recovery: { skipMiddlewares: false } });
+      const [present, away] = [await app.connect("/app"), await app.connect("/app")];
+      present.socket.emit("say", "stored");
+      await away.received("said");
+      await away.drop();
+      fillWithFile(node, FULL.free);
+      await refusesMessages(cluster);
+
+      // Together they are larger than the free space.
+      const broadcasts = 200;
+      for (let sent = 1; sent <= broadcasts; sent++) {
+        present.socket.emit("say", randomBytes(48_000).toString("base64"));
+        await present.received("said", 1 + sent);
+      }
+      assert.ok((await metric(node, "moim_state_bytes")) < MIB);
+      await away.reconnect();
+      await away.hasHistory("new", "lost", "new");
+      await present.drop();
+      await present.reconnect();
+      await present.hasHistory("new", "lost", "recovered");
+      await moim(["backup", join(cluster.folder, "backup"), ...adminOf(node)]);
+    },
+    { ...FULL.settings, "workers.namespaces": "/app" },
   ),
 );
 

@@ -4,8 +4,8 @@
 //! way, with its targets in a row of their own.
 //!
 //! Invariants:
-//! - Each audience's index is complete above that audience's *floor*, its newest removed broadcast. A busy room
-//!   therefore does not prevent the clients of a quiet one from recovering.
+//! - Each audience's index is complete above that audience's *floor*, its newest broadcast that is not stored. A
+//!   busy room therefore does not prevent the clients of a quiet one from recovering.
 //! - An audience has a record only while it has a session. A chat room keeps it as long as the room exists.
 //! - Every broadcast and every session end removes the oldest broadcasts that have expired or exceed
 //!   [`STORED_BROADCAST_BYTES_MAX`].
@@ -18,6 +18,7 @@ use super::Session;
 use crate::{
     command::{Broadcast, Effect, Emit, EmitRecipients, EmitTargets, Namespace, Position, Refusal, Reply, Sid, Stamp},
     keys::{self, Audience, Table},
+    level,
     state::{State, decode_state_value_or_panic},
 };
 
@@ -34,7 +35,7 @@ pub struct AudienceRecord {
     pub sockets: u64,
     /// Position of its newest broadcast.
     pub last: Position,
-    /// Position of its newest broadcast that was removed.
+    /// Position of its newest broadcast that was removed, or never stored.
     pub floor: Position,
 }
 
@@ -109,7 +110,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Stores nothing if no audience has a session.
+    /// Stores nothing if no audience has a session. If `keep_ms` is 0, it only raises the audiences' floors.
     fn store_for_audiences(
         &mut self,
         ns: &Namespace,
@@ -118,6 +119,7 @@ impl State {
         keep_ms: u64,
     ) {
         let position = self.position;
+        let is_kept = keep_ms > 0 || !self.cluster_supports(level::UNSTORED_BROADCASTS);
         let mut has_recipients = false;
         for audience in audiences(&broadcast, targets) {
             let record = self.audience_record(ns, audience).unwrap_or_default();
@@ -125,23 +127,27 @@ impl State {
             if is_named_twice {
                 continue;
             }
-            let has_sessions = self.put_or_delete_audience(ns, audience, &AudienceRecord { last: position, ..record });
-            if has_sessions {
+            let floor = if is_kept { record.floor } else { position };
+            let has_sessions =
+                self.put_or_delete_audience(ns, audience, &AudienceRecord { last: position, floor, ..record });
+            if has_sessions && is_kept {
                 self.put_new_row(keys::audience_index_key(ns, audience, position), &position);
-                has_recipients = true;
             }
+            has_recipients |= has_sessions;
         }
         if !has_recipients {
             return;
         }
 
         let mut totals = self.broadcast_totals().unwrap_or_default();
-        totals.bytes += stored_bytes(&broadcast, targets);
-        let until = self.clock.saturating_add(keep_ms);
-        let stored = StoredBroadcast { position, until, ns: ns.clone(), broadcast };
-        self.put_new_row(keys::broadcast_row_key(position), &stored);
-        if let Some(targets) = targets {
-            self.put_new_row(keys::emit_targets_key(position), targets);
+        if is_kept {
+            totals.bytes += stored_bytes(&broadcast, targets);
+            let until = self.clock.saturating_add(keep_ms);
+            let stored = StoredBroadcast { position, until, ns: ns.clone(), broadcast };
+            self.put_new_row(keys::broadcast_row_key(position), &stored);
+            if let Some(targets) = targets {
+                self.put_new_row(keys::emit_targets_key(position), targets);
+            }
         }
         self.trim_broadcasts(totals);
     }
@@ -184,7 +190,8 @@ impl State {
         for audience in audiences(broadcast, targets.as_ref()) {
             self.kv.delete(&keys::audience_index_key(ns, audience, *position));
             if let Some(record) = self.audience_record(ns, audience) {
-                self.put_row(keys::audience_row_key(ns, audience), &AudienceRecord { floor: *position, ..record });
+                let floor = record.floor.max(*position);
+                self.put_row(keys::audience_row_key(ns, audience), &AudienceRecord { floor, ..record });
             }
         }
         stored_bytes(broadcast, targets.as_ref())

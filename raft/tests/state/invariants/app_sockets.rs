@@ -121,6 +121,27 @@ fn a_replay_that_would_lack_an_expired_broadcast_is_refused() {
 }
 
 #[test]
+fn a_broadcast_that_is_not_kept_takes_no_space_and_fails_the_replay_of_whoever_missed_it() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let bob = s.open_socket_in_rooms("bob", &["oak"]);
+    let eve = s.open_socket_in_rooms("eve", &["elm"]);
+    let kept = s.store_broadcast(&["oak"], &[], "kept");
+    let rows = s.state.pairs().count();
+    let broadcast =
+        Broadcast { rooms: to_strings(&["oak"]), except: Vec::new(), json: "1".into(), attachments: Vec::new() };
+    let unstored = s.apply(Command::Broadcast { ns: test_ns(), broadcast: Box::new(broadcast), keep_ms: 0 });
+    assert!(matches!(unstored.effects[..], [Effect::Broadcast { .. }]));
+    assert_eq!(s.state.pairs().count(), rows);
+
+    // The expiry of the earlier broadcast must not hide the gap.
+    s.stamp += BROADCAST_KEEP_MS + 1;
+    s.store_broadcast(&["oak"], &[], "later");
+    assert_eq!(s.replayed_broadcasts(&bob, kept), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(s.replayed_broadcasts(&bob, unstored.position).unwrap(), ["later"]);
+    assert_eq!(s.replayed_broadcasts(&eve, ZERO_OFFSET), Ok(Vec::new()), "her room has lost nothing");
+}
+
+#[test]
 fn a_replay_of_more_broadcasts_than_can_be_sent_or_stored_is_refused() {
     let mut s = StateTestDriver::new();
     let bob = s.open_socket_in_rooms("bob", &["oak"]);
