@@ -114,9 +114,10 @@ impl LimitPlan {
         let eventual = self.schedule_if_all_agree().after_fall();
         for (name, key) in limit_keys() {
             let Some(in_force) = self.in_force.get(name) else { continue };
-            let was_listed = changes.iter().any(|change| change.setting == name);
+            // Except for the history, a limit keeps its value when its setting is removed.
+            let may_be_kept = !key.is_history() && changes.iter().any(|change| change.setting == name);
             changes.retain(|change| change.setting != name);
-            if was_listed || eventual.get(key) != in_force {
+            if may_be_kept || eventual.get(key) != in_force {
                 changes.push(SettingChange {
                     setting: name.to_owned(),
                     from: Some(show_value(key, in_force)),

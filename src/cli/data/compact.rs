@@ -118,7 +118,8 @@ impl CompactCommand {
         }
         let nodes = if forgotten.is_none() { "all nodes" } else { "all other nodes" };
         print_wrapped(&format!(
-            "Data deleted before this compaction has been removed from {nodes}. Earlier backups still contain it.\n"
+            "Data deleted before this compaction has been removed from {nodes}. Earlier backups, and the disks of former \
+             nodes, may still contain it.\n"
         ));
         Ok(())
     }
