@@ -43,7 +43,7 @@ async fn wait_for_level_check(c: &InProcessCluster) {
     let node = c.running_nodes().next().expect("a node that runs");
     let configured = node.store.read(|state| state.limits().clone());
     for _ in 0..2 {
-        let changed = Limits { history_size: configured.history_size + 1, ..configured.clone() };
+        let changed = Limits { rooms_per_user: configured.rooms_per_user + 1, ..configured.clone() };
         node.execute_with_retry(Command::SetLimits(changed)).await;
         wait_until(|| node.store.read(|state| *state.limits() == configured)).await;
     }

@@ -10,9 +10,12 @@ import { BIN, withCluster } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
 import { PATIENCE } from "../harness/wait.mjs";
 
+/// A new cluster stores any other grace period a moment after its start, which would make two backups differ.
+const settings = { "history.grace": "0s" };
+
 test(
   "file arguments",
-  withCluster({ nodes: 1 }, async ({ cluster, step, cleanup }) => {
+  withCluster({ nodes: 1, settings }, async ({ cluster, step, cleanup }) => {
     const [node] = cluster.nodes;
     const path = (name) => join(cluster.folder, name);
     const post = (text) => http(node.admin, "/v1/rooms/lobby/messages", { method: "POST", body: { text } });

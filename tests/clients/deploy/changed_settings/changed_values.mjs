@@ -11,7 +11,7 @@ const UNITS = { "": 1, ms: 1, s: 1e3, m: 6e4, h: 36e5, d: 864e5, B: 1, KiB: 2 **
 
 /// The steps that are below the present value, lowest first, and then twice that value.
 function lowerThenHigher(steps, present) {
-  if (!present) return steps;
+  if (!present || present === "none") return steps;
   const parts = (text) => text.match(/^(\d+)(\w*)$/).slice(1);
   const amount = (text) => parts(text)[0] * UNITS[parts(text)[1]];
   const [number, unit] = parts(present);
