@@ -48,9 +48,11 @@ pub use crate::aliases::machine::*;
 
 /// A checkpoint is written immediately once the changes in memory reach this size.
 const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
-/// Apply waits for the running checkpoint once the changes in memory reach this size.
-const APPLY_BACKLOG_BYTES_MAX: usize = 6 * CHECKPOINT_AFTER_BYTES;
-/// Bulk writers, such as imports, wait much earlier, so that apply never has to.
+/// Apply waits for the running checkpoint once the changes in memory reach this size. Writing them takes about three
+/// times as much memory.
+const APPLY_BACKLOG_BYTES_MAX: usize = 4 * CHECKPOINT_AFTER_BYTES;
+/// Bulk writers, such as imports, wait much earlier, so that apply seldom has to. So does a node that is still
+/// catching up, because it has no clients to delay.
 const BULK_BACKLOG_BYTES_MAX: usize = 2 * CHECKPOINT_AFTER_BYTES;
 /// Capacity of the feed.
 pub const FEED_ENTRIES: usize = 256;
@@ -247,7 +249,8 @@ impl StateMachine {
 
     async fn wait_for_checkpoint_backlog(&mut self) -> Result<()> {
         let unwritten_bytes = self.replica.lock().state.kv().changed_bytes();
-        if unwritten_bytes >= APPLY_BACKLOG_BYTES_MAX && self.checkpoints.is_busy() {
+        let bytes_max = if self.replica.is_playing() { APPLY_BACKLOG_BYTES_MAX } else { BULK_BACKLOG_BYTES_MAX };
+        if unwritten_bytes >= bytes_max && self.checkpoints.is_busy() {
             self.checkpoints.wait_idle().await?;
             self.request_checkpoint(When::IfDue);
         }

@@ -263,7 +263,7 @@ impl Replica {
         result
     }
 
-    fn is_playing(&self) -> bool {
+    pub(super) fn is_playing(&self) -> bool {
         self.is_playing.load(Ordering::Relaxed)
     }
 
