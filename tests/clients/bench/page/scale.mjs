@@ -162,7 +162,7 @@ export const scale = {
   title: "Ten million messages",
   summary: "costs, reads, restarts and long work with ten million messages, beside 100,000",
   programs: [],
-  full: { messages: 10_000_000, baseline: 100_000, roomCount: 10_000, samples: 500, seconds: 60 },
+  full: { messages: 10_000_000, baseline: 100_000, roomCount: 10_000, samples: 500, seconds: 300 },
   quick: { messages: 10_000, baseline: 2000, roomCount: 100, samples: 20, seconds: 1 },
   header: ({ messages, baseline, roomCount }) => [
     `Messages in ${count(roomCount)} rooms`,
