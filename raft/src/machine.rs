@@ -50,8 +50,8 @@ pub use crate::aliases::machine::*;
 const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
 /// Apply waits for the running checkpoint once the changes in memory reach this size. Writing them takes about three
 /// times as much memory.
-const APPLY_BACKLOG_BYTES_MAX: usize = 4 * CHECKPOINT_AFTER_BYTES;
-/// Bulk writers, such as imports, wait much earlier, so that apply seldom has to. So does a node that is still
+const APPLY_BACKLOG_BYTES_MAX: usize = 3 * CHECKPOINT_AFTER_BYTES;
+/// Bulk writers, such as imports, wait earlier, so that apply seldom has to. So does a node that is still
 /// catching up, because it has no clients to delay.
 const BULK_BACKLOG_BYTES_MAX: usize = 2 * CHECKPOINT_AFTER_BYTES;
 /// Capacity of the feed.
