@@ -1,5 +1,6 @@
 //! Node-to-node requests, which let any node serve admin requests for the whole cluster.
 
+pub mod bulk_writes;
 mod local_actions;
 pub mod node_reports;
 pub mod peer_requests;

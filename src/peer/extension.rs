@@ -19,6 +19,8 @@ pub enum Request {
     Connects,
     /// Report the number of sockets that receive an emit with these targets.
     EmitReceivers { ns: Namespace, targets: EmitTargets },
+    /// Respond with 0 once the checkpoints have capacity for a bulk write.
+    AwaitBulkWriteCapacity,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -33,8 +35,11 @@ pub async fn count(store: &Store, node: NodeId, request: &Request, timeout: Dura
 }
 
 /// Returns `None` if the bytes are not a known [`Request`], or `count` has no result.
-pub fn respond(request: &[u8], count: impl FnOnce(Request) -> Option<usize>) -> Option<Bytes> {
-    encode(&Response::Count(count(decode(request)?)?))
+pub async fn respond<F>(request: &[u8], count: impl FnOnce(Request) -> F) -> Option<Bytes>
+where
+    F: Future<Output = Option<usize>>,
+{
+    encode(&Response::Count(count(decode(request)?).await?))
 }
 
 fn encode(message: &impl Serialize) -> Option<Bytes> {
@@ -50,11 +55,11 @@ mod tests {
     use super::*;
     use crate::peer::respond_to_peer_request;
 
-    #[test]
-    fn messages_keep_their_bytes() {
+    #[tokio::test]
+    async fn messages_keep_their_bytes() {
         assert_eq!(encode(&Request::Connects).unwrap()[..], [2, 0]);
-        assert_eq!(respond(&[2, 0], |_| Some(7)).unwrap()[..], [2, 0, 7]);
-        assert_eq!(respond(&[1, 0], |_| unreachable!()), None);
+        assert_eq!(respond(&[2, 0], async |_| Some(7)).await.unwrap()[..], [2, 0, 7]);
+        assert_eq!(respond(&[1, 0], async |_| unreachable!()).await, None);
     }
 
     #[tokio::test]

@@ -29,7 +29,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
          first_request recovery connect upgrade owner",
     ),
     ("src/admin", "common peers export_format rooms users events storage monitoring nodes api_description routes port"),
-    ("src/admin/peers", "removal_barrier node_reports local_actions worker_sockets peer_requests"),
+    ("src/admin/peers", "bulk_writes removal_barrier node_reports local_actions worker_sockets peer_requests"),
     (
         "src/client",
         "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request gzip library_quirks admission transport \

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use moim_raft::NodeId;
 
-use super::{local_actions, node_reports, removal_barrier, worker_sockets};
+use super::{bulk_writes, local_actions, node_reports, removal_barrier, worker_sockets};
 use crate::{
     chat::external::emit::EmitRequest,
     node::{Node, upgrade::UPGRADE_START_TIMEOUT},
@@ -28,7 +28,7 @@ pub fn node_action_timeout(request: &PeerRequest) -> Duration {
 }
 
 pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
-    if let Some(response) = extension::respond(&request, |request| handle_extension_request(&node, request)) {
+    if let Some(response) = extension::respond(&request, |request| handle_extension_request(&node, request)).await {
         return response;
     }
     if let Some(request) = json_request::decode(&request)
@@ -39,12 +39,16 @@ pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
     peer::respond_to_peer_request(&request, |request| handle_peer_request(&node, request)).await
 }
 
-fn handle_extension_request(node: &Node, request: extension::Request) -> Option<usize> {
+async fn handle_extension_request(node: &Node, request: extension::Request) -> Option<usize> {
     match request {
         extension::Request::Connects => Some(node.sessions.connects_in_progress()),
         // The count would lack the clients that an upgrade in place has not yet resumed.
         extension::Request::EmitReceivers { .. } if node.upgrade.is_resuming_clients() => None,
         extension::Request::EmitReceivers { ns, targets } => Some(node.chat.seats.emit_receivers(&ns, &targets).len()),
+        extension::Request::AwaitBulkWriteCapacity => {
+            bulk_writes::wait_for_own_capacity(node).await;
+            Some(0)
+        }
     }
 }
 

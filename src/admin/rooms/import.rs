@@ -24,10 +24,15 @@ use super::{
     },
 };
 use crate::{
-    admin::common::{
-        canonical_names::{parse_canonical_room, parse_canonical_user_in},
-        mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error, propose_and_await_play},
-        request_response::{AdminFailure, require_chat_namespace},
+    admin::{
+        common::{
+            canonical_names::{parse_canonical_room, parse_canonical_user_in},
+            mutation_helpers::{
+                BodyWithExample, JsonBody, MutationResponse, change_refused_error, propose_and_await_play,
+            },
+            request_response::{AdminFailure, require_chat_namespace},
+        },
+        peers::bulk_writes::wait_for_capacity_of_all_nodes,
     },
     chat::external::post_message::checked_content,
     config::cluster_limits::show_limit,
@@ -39,8 +44,6 @@ use crate::{
 /// How long to wait for the leader to adopt the higher limits of a voter that has just started.
 const RAISED_LIMITS_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMITS_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum delay per request while the disk is behind. This slows an import down without failing it.
-const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl BodyWithExample for ImportRequest {
     const EXAMPLE: &'static str = r#"{ "rooms": [{ "room": "lobby", "messages": [] }] }"#;
@@ -120,7 +123,7 @@ fn counts_from_reply(node: &Node, reply: Reply, rooms: &[ImportRoom]) -> Result<
 }
 
 pub(super) async fn propose_bulk_write(node: &Node, command: Command) -> Result<Reply, AdminFailure> {
-    _ = timeout(BACKPRESSURE_TIMEOUT, node.store.wait_for_bulk_write_capacity()).await;
+    wait_for_capacity_of_all_nodes(node).await;
     Ok(propose_and_await_play(node, command).await?.reply)
 }
 

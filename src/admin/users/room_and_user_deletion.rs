@@ -29,7 +29,7 @@ use crate::{
             mutation_helpers::{MutationResponse, propose_and_await_play},
             request_response::{AdminFailure, PathNameExtractor, QueryParams, await_fresh_state},
         },
-        peers::removal_barrier::wait_for_other_nodes,
+        peers::{bulk_writes::wait_for_capacity_of_all_nodes, removal_barrier::wait_for_other_nodes},
     },
     chat::external::commit_change::ExternalChangeError,
     node::{Node, operations::Operation},
@@ -175,7 +175,7 @@ async fn repeat_command_until_done(
     let mut last_position = None;
     loop {
         operation.set_progress(progress());
-        wait_for_capacity(node).await?;
+        wait_for_capacity_of_all_nodes(node).await;
         let Some(applied) = commit_step(node, operation, command.clone()).await? else { break };
         last_position = Some(applied.position);
         if applied.reply != Reply::Unfinished {
@@ -186,11 +186,6 @@ async fn repeat_command_until_done(
         wait_for_other_nodes(node, position).await;
     }
     Ok(last_position.is_some())
-}
-
-/// A deletion that got ahead of the checkpoints, as it would during a snapshot, would hold up all clients.
-async fn wait_for_capacity(node: &Node) -> Result<(), AdminFailure> {
-    node.store.wait_for_bulk_write_capacity().await.map_err(|e| AdminFailure::service_unavailable(e.why()))
 }
 
 /// Commits one command, and retries while the log is unavailable. Returns `None` if its rows are gone already: they
@@ -238,7 +233,7 @@ async fn scan_rooms_and_delete(
             by_room.entry(room).or_default().push(position);
         }
         if !by_room.is_empty() {
-            wait_for_capacity(node).await?;
+            wait_for_capacity_of_all_nodes(node).await;
         }
         // Propose the commands together, so that they share a commit.
         let commands = by_room.into_iter().map(|(room, positions)| delete(room, positions));
