@@ -114,10 +114,16 @@ impl LimitPlan {
         let eventual = self.schedule_if_all_agree().after_fall();
         for (name, key) in limit_keys() {
             let Some(in_force) = self.in_force.get(name) else { continue };
-            // Except for the history, a limit keeps its value when its setting is removed.
-            let may_be_kept = !key.is_history() && changes.iter().any(|change| change.setting == name);
+            let was_listed = changes.iter().any(|change| change.setting == name);
             changes.retain(|change| change.setting != name);
-            if may_be_kept || eventual.get(key) != in_force {
+            let is_listed = match key {
+                // A new cluster stores its grace period a moment after its start, which no deploy causes.
+                LimitKey::Grace if !was_listed => eventual.get(key) < in_force,
+                _ if key.is_history() => eventual.get(key) != in_force,
+                // Such a limit keeps its value when its setting is removed, and the plan says so.
+                _ => was_listed || eventual.get(key) != in_force,
+            };
+            if is_listed {
                 changes.push(SettingChange {
                     setting: name.to_owned(),
                     from: Some(show_value(key, in_force)),
@@ -208,4 +214,18 @@ fn possible_fall_warning(after_grace: &LimitSchedule, plan: &LimitPlan) -> Optio
         grace_ms => format!("{} after all voters have these settings", show_value(LimitKey::Grace, grace_ms)),
     };
     LimitFalls::between(&current, &with_possible_falls).map(|falls| falls.warning(&when))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_cluster_without_its_grace_period_has_no_changes() {
+        let next = NamedLimits::of(&FullConfig::default().limit_settings(&ExplicitDefaults::default()));
+        let plan = LimitPlan::new(&LimitSchedule::default(), 0, BTreeMap::new(), next);
+        let mut changes = Vec::new();
+        plan.correct_changes(&mut changes);
+        assert!(changes.is_empty());
+    }
 }
