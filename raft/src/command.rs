@@ -6,7 +6,6 @@
 
 pub(crate) mod availability;
 mod cluster_event;
-mod deletion_kind;
 mod disk_use;
 mod effect;
 mod emit;
@@ -43,7 +42,7 @@ pub use self::import_ids::{ImportId, ImportIdBackfill, RoomImportWithIds, Source
 pub(crate) use self::limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall};
 pub use self::{
     cluster_event::{CHAT_EVENT_TYPES, ClusterEvent, ClusterEventKind, cluster_event_types},
-    deletion_kind::DeletionKind,
+    disk_use::DeletionKind,
     effect::{AttachedSession, Effect, UnseatReason},
     emit::{Emit, EmitRecipients, EmitTargets},
     identifiers::{

@@ -15,12 +15,25 @@ pub enum Fullness {
     Critical,
 }
 
+/// The cause of a deletion, which decides how soon a compaction must remove its content from the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeletionKind {
+    /// An operator has deleted a message, a reaction, a room or a user.
+    Erasure,
+    /// An edit, an author's own deletion or a trim. A busy cluster has these all the time.
+    Routine,
+}
+
+impl DeletionKind {
+    pub const ALL: [Self; 2] = [Self::Erasure, Self::Routine];
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DiskUse {
     Adds,
     /// Adds content and deletes its previous version.
     Replaces,
-    Deletes,
+    Deletes(DeletionKind),
     /// Lets clients connect and read. What it stores ends with a session, or is small and stored once per user or
     /// membership. Broadcasts count too, because a full disk does not [store](Command::skip_storing_broadcast) them.
     Serves,
@@ -35,7 +48,7 @@ impl Command {
         match self.disk_use() {
             DiskUse::Adds | DiskUse::Replaces => Fullness::HasSpace,
             DiskUse::Serves => Fullness::Full,
-            DiskUse::Deletes | DiskUse::Neutral => Fullness::Critical,
+            DiskUse::Deletes(_) | DiskUse::Neutral => Fullness::Critical,
         }
     }
 
@@ -53,9 +66,13 @@ impl Command {
         }
     }
 
-    /// True if this command leaves deleted content in the files, for a compaction to remove.
-    pub(crate) fn deletes_content(&self) -> bool {
-        matches!(self.disk_use(), DiskUse::Deletes | DiskUse::Replaces)
+    /// The kind of deletion, if this command leaves deleted content in the files for a compaction to remove.
+    pub(crate) fn deletion_kind(&self) -> Option<DeletionKind> {
+        match self.disk_use() {
+            DiskUse::Deletes(kind) => Some(kind),
+            DiskUse::Replaces => Some(DeletionKind::Routine),
+            DiskUse::Adds | DiskUse::Serves | DiskUse::Neutral => None,
+        }
     }
 
     /// There is no wildcard arm, so a new command does not compile until it is listed.
@@ -64,9 +81,11 @@ impl Command {
     fn disk_use(&self) -> DiskUse {
         use Command::*;
         match self {
-            Delete { .. } | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. }
-            | DeleteReactions { .. } | RemoveReactions { .. } | Sweep(_) | SetRoomData { data: None, .. }
-            | ChangeRoomData { data: None, .. } => DiskUse::Deletes,
+            DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. } | DeleteReactions { .. }
+            | RemoveReactions { .. } => DiskUse::Deletes(DeletionKind::Erasure),
+
+            Delete { .. } | Sweep(_) | SetRoomData { data: None, .. }
+            | ChangeRoomData { data: None, .. } => DiskUse::Deletes(DeletionKind::Routine),
 
             Edit { .. } | PostEdit { .. } | SetRoomData { .. } | ChangeRoomData { .. } | SetProfiles { .. } => DiskUse::Replaces,
 

@@ -53,30 +53,29 @@ impl State {
         message: &MessageContent,
     ) -> Result<Option<MidRecord>, Refusal> {
         let Some(mid) = message.mid else { return Ok(None) };
-        let find = |mid: &str| {
-            self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)).filter(|record| self.is_in_mid_window(record.at))
-        };
         let alias = if self.cluster_supports(level::SCOPED_MIDS) { alias } else { None };
         let is_retry_of = |record: &MidRecord| {
             self.matches_recorded_hash(record, ns, scope, message)
                 || alias.is_some_and(|alias| self.matches_recorded_hash(record, ns, alias, message))
         };
         let stored_as = self.mid_in_namespace(ns, mid);
-        match find(&stored_as) {
+        match self.unexpired_mid(user, &stored_as) {
             Some(record) if is_retry_of(&record) => Ok(Some(record)),
             Some(_) => Err(Refusal::MidReused),
             // Just before `SCOPED_MIDS` took effect, the first message may have been stored under the bare `mid`.
             // Different content is not refused here, because that record may belong to another namespace.
-            None if stored_as != mid => Ok(find(mid).filter(is_retry_of)),
+            None if stored_as != mid => Ok(self.unexpired_mid(user, mid).filter(is_retry_of)),
             None => Ok(None),
         }
     }
 
     /// True if `user` has sent a message with this `mid` within the deduplication window.
     pub(in crate::state) fn is_mid_taken(&self, ns: &Namespace, user: &User, mid: Option<&str>) -> bool {
-        let Some(mid) = mid else { return false };
-        let record = self.get_row::<MidRecord>(&keys::mid_row_key(user, &self.mid_in_namespace(ns, mid)));
-        record.is_some_and(|record| self.is_in_mid_window(record.at))
+        mid.is_some_and(|mid| self.unexpired_mid(user, &self.mid_in_namespace(ns, mid)).is_some())
+    }
+
+    fn unexpired_mid(&self, user: &User, stored_as: &str) -> Option<MidRecord> {
+        self.get_row::<MidRecord>(&keys::mid_row_key(user, stored_as)).filter(|record| self.is_in_mid_window(record.at))
     }
 
     /// The stored form of a `mid` includes the namespace, because one user name in two namespaces may be two people.
