@@ -20,7 +20,7 @@ pub struct Operation {
     /// The method, path and query, as in `DELETE /v1/users/eve`.
     pub request: String,
     pub began: Instant,
-    /// When the last complete run began. Requests that must not run concurrently hold this lock.
+    /// The start of the last complete run. Requests that must not run concurrently hold this lock.
     pub last_run: tokio::sync::Mutex<Option<Instant>>,
     progress: Mutex<String>,
 }

@@ -69,7 +69,7 @@ impl ExportSource {
         Ok(filter.withheld_messages)
     }
 
-    /// How much of the backup was read for its records.
+    /// The number of bytes that were read from the backup for its records.
     pub(crate) fn read_bytes(&self) -> u64 {
         self.tables.read_bytes()
     }

@@ -32,7 +32,7 @@ use crate::{
     tick::next_tick,
 };
 
-/// How long a leader that is fuller than the quorum lets batches be retried, so that another node can take over.
+/// A leader that is fuller than the quorum lets batches be retried for this long, so that another node can take over.
 const FULL_LEADER_RETRY_WINDOW: Duration = Duration::from_secs(1);
 /// A voter that has not responded for this long is not just restarting, so the others must not rely on its space.
 const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Command, WorkerOperation};
 
-/// What a disk still has space for. Nodes send this to each other, so never change the order.
+/// A disk's fullness decides which commands it takes. Nodes send it to each other, so never change the order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Fullness {
     #[default]

@@ -115,7 +115,7 @@ impl DiskCapacity {
         (self.bytes / DISK_HEADROOM_DIVISOR).clamp(DISK_HEADROOM_BYTES_MIN, DISK_HEADROOM_BYTES_MAX)
     }
 
-    /// How much must be freed before `bytes` fit, with headroom for other files.
+    /// The space that must be freed before `bytes` fit, with headroom for other files.
     pub fn missing_bytes(&self, bytes: u64) -> u64 {
         bytes.saturating_add(self.headroom_bytes()).saturating_sub(self.free_bytes)
     }

@@ -157,7 +157,7 @@ impl Snapshots {
         self.oldest_first().iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
     }
 
-    /// How much [`Snapshots::write_unnamed`] has written, while it runs.
+    /// The size of the file that [`Snapshots::write_unnamed`] is writing, while it runs.
     pub(crate) fn unnamed_bytes(&self) -> Option<u64> {
         self.dir.join(UNNAMED_SNAPSHOT_FILE).metadata().ok().map(|file| file.len())
     }

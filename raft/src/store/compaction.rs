@@ -56,7 +56,7 @@ pub(super) struct CompactionState {
     /// The state's position at the latest call of [`Store::compact_and_wait`].
     requested_here: watch::Sender<Position>,
     running: Mutex<()>,
-    /// How many bytes of the state had been copied when the running compaction began.
+    /// The count of copied state bytes at the start of the running compaction.
     copied_at_start: watch::Sender<Option<u64>>,
 }
 
@@ -91,7 +91,7 @@ impl Store {
         self.0.compaction.status.subscribe()
     }
 
-    /// How far the running compaction has come, from 0 to 99. It copies the state twice.
+    /// The progress of the running compaction, from 0 to 99 percent. It copies the state twice.
     pub fn compaction_percent(&self) -> Option<u64> {
         let copied_at_start = (*self.0.compaction.copied_at_start.borrow())?;
         let copied = self.0.consensus.space.copied_state_bytes() - copied_at_start;

@@ -1,4 +1,4 @@
-//! What full disks mean for this node's proposals and its status. `cluster::disk_quorum` has the rules.
+//! Refuses this node's proposals and reports its status when disks are full. `cluster::disk_quorum` has the rules.
 
 use super::Store;
 use crate::{

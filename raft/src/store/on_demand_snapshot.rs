@@ -46,7 +46,7 @@ impl Store {
         Ok((readers, released_reserve))
     }
 
-    /// How much of a backup's snapshot is written. `None` before and after that. Blocks.
+    /// The size of the snapshot that is being written for a backup. `None` before and after that. Blocks.
     pub(crate) fn backup_snapshot_bytes(&self) -> Option<u64> {
         self.0.snapshots.unnamed_bytes()
     }

@@ -15,7 +15,7 @@ pub struct OperationList {
 pub struct RunningOperation {
     /// The request's method, path and query. Identical requests are listed once.
     pub request: String,
-    /// How long it has been running, in milliseconds.
+    /// The operation's age, in milliseconds.
     pub ms: u64,
     /// A description for people. Its wording may change.
     pub progress: String,

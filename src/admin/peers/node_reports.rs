@@ -96,7 +96,7 @@ pub struct NodeStatusReport {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "SnapshotTransfer")]
 pub struct SnapshotStatus {
-    /// How much of it has arrived. `null` while the node's disk has no space for it.
+    /// The percentage that has arrived. `null` while the node's disk has no space for the snapshot.
     pub percent: Option<u64>,
 }
 

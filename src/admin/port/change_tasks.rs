@@ -11,7 +11,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::admin::common::{mutation_helpers::AuditDetail, request_response::AdminFailure};
 
-/// How long changes may take to finish when the listener shuts down. It leaves their responses time to be written.
+/// Timeout for running changes when the listener shuts down. It leaves time for their responses to be written.
 const CHANGE_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
 #[derive(Clone)]

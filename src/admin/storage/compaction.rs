@@ -50,7 +50,7 @@ struct NodeCompaction {
     state: CompactionState,
     /// Why the last attempt failed.
     why: Option<String>,
-    /// How far the node has come. Omitted unless it is compacting.
+    /// The node's progress. Omitted unless it is compacting.
     #[serde(skip_serializing_if = "Option::is_none")]
     percent: Option<u64>,
 }

@@ -13,7 +13,7 @@ use crate::net::{SNAPSHOT_PROGRESS_TIMEOUT, SnapshotStage, Stall, StallCause};
 pub struct SnapshotCatchUp {
     applied: u64,
     was_transferring: bool,
-    /// When the node last applied something, if it has been stalled ever since it installed a snapshot.
+    /// The time of the last applied entry, if the node has been stalled ever since it installed a snapshot.
     progressed_at: Option<Instant>,
 }
 

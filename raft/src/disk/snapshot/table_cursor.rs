@@ -49,7 +49,7 @@ impl SnapshotTables {
         Ok(cursor)
     }
 
-    /// How much of the file all cursors together have read.
+    /// The number of bytes that all cursors together have read.
     pub fn read_bytes(&self) -> u64 {
         self.read_bytes.load(Relaxed)
     }

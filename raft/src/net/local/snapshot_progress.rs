@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// A transfer is no longer reported after this long without progress, nor a refusal this long after the last offer.
 pub(crate) const SNAPSHOT_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How far a node is with catching up by snapshot. It displays as a sentence for the operator.
+/// The stage of a node that is catching up by snapshot. It displays as a sentence for the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotStage {
     NoSpace {
@@ -27,7 +27,7 @@ pub enum SnapshotStage {
 }
 
 impl SnapshotStage {
-    /// How much of the snapshot has arrived. `None` if it was refused.
+    /// The percentage of the snapshot that has arrived. `None` if it was refused.
     pub fn percent(self) -> Option<u64> {
         match self {
             Self::NoSpace { .. } => None,

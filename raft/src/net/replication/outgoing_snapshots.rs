@@ -38,9 +38,9 @@ struct SnapshotSendAttempt {
     target: NodeId,
     /// Last index covered by the snapshot.
     index: u64,
-    /// How far the transfer has come with this snapshot, in any attempt.
+    /// The highest offset in this snapshot that any attempt has reached.
     furthest: u64,
-    /// When the transfer last made progress, or else when it began.
+    /// The time of the transfer's last progress, or else of its start.
     progressed_at: Instant,
     ended: Option<Instant>,
     arrived: bool,

@@ -13,7 +13,7 @@ const MESSAGES_PER_EDIT = 100;
 /** These mirror `RetentionPolicy::is_snapshot_due` and `ENTRIES_PER_SNAPSHOT`, for the node that takes snapshots most often. */
 const SNAPSHOT_AFTER = { logBytesMin: 64 << 20, shareOfState: 0.5, entries: 4_000_000 };
 
-/** What `work` costs each of the nodes on average. */
+/** The average cost of `work` per node. */
 async function costOf(nodes, work) {
   const used = () => [processorTime, writtenBytes].map((usedBy) => sum(nodes.map(usedBy)) / nodes.length);
   const before = used();
