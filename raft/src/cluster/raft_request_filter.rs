@@ -12,7 +12,7 @@ use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{election::Election, progress::ProgressMonitor, raft_handle::RaftHandle, rollback::RollbackCheck};
 use crate::{
-    disk::{snapshot::Snapshots, space::ReserveGuard},
+    disk::{snapshot::Snapshots, space::IncomingSnapshotSpace},
     error::{Error, Result},
     machine::StateMachine,
     net::{Consensus, DurablePoint, ProgressReport, RaftConsensus, SnapshotFile},
@@ -120,9 +120,9 @@ impl Consensus for RaftRequestFilter {
         self.openraft.initialized()
     }
 
-    fn release_disk_reserve(&self) -> BoxFuture<'_, Option<ReserveGuard>> {
+    fn make_space_for_snapshot(&self) -> BoxFuture<'_, IncomingSnapshotSpace> {
         let space = self.consensus.space.clone();
-        spawn_blocking(move || space.release_reserve()).map(|released| released.ok()).boxed()
+        spawn_blocking(move || space.make_space_for_incoming_snapshot()).map(|space| space.unwrap_or_default()).boxed()
     }
 
     fn stored_snapshot_bytes(&self) -> u64 {

@@ -10,6 +10,7 @@
 
 mod compaction_reserve;
 mod full_marker;
+mod incoming_snapshot;
 mod usage;
 
 use std::{
@@ -33,7 +34,7 @@ use self::{
     full_marker::FullMarker,
     usage::{AMPLE_FREE_BYTES, DiskResource, DiskUsage, allocated_bytes},
 };
-pub use self::{compaction_reserve::ReserveGuard, usage::used_percent};
+pub use self::{compaction_reserve::ReserveGuard, incoming_snapshot::IncomingSnapshotSpace, usage::used_percent};
 use crate::{
     command::Fullness,
     disk::{self, DiskCapacity, quarantine, state_size::StateSize},
@@ -112,6 +113,7 @@ struct SpaceMonitorInner {
     /// Held during file operations, so never lock it on a runtime thread.
     compaction_reserve: Mutex<CompactionReserve>,
     full_marker: Mutex<FullMarker>,
+    compaction_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl SpaceMonitor {
@@ -143,6 +145,7 @@ impl SpaceMonitor {
             would_snapshot_fill: AtomicBool::new(false),
             compaction_reserve: Mutex::new(CompactionReserve::new(dir, state.clone())),
             full_marker: Mutex::new(full_marker),
+            compaction_lock: Arc::default(),
             state,
         }))
     }
@@ -207,6 +210,11 @@ impl SpaceMonitor {
     /// Releases the compaction reserve, so that another copy of the state fits. Blocks.
     pub fn release_reserve(&self) -> ReserveGuard {
         self.0.compaction_reserve.lock().release()
+    }
+
+    /// Held by a compaction, and by other work whose copy of the state might not fit beside a compaction's.
+    pub fn compaction_lock(&self) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(&self.0.compaction_lock)
     }
 
     /// Explains what to do, if the disk is full.

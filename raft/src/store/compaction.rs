@@ -17,7 +17,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use tokio::{
-    sync::{Mutex, MutexGuard, watch},
+    sync::watch,
     time::{Instant, sleep, timeout},
 };
 
@@ -28,7 +28,7 @@ use crate::{
     disk::{
         self,
         compaction_mark::{read_compaction_mark, write_compaction_mark},
-        space::{DiskSpaceLevel, SpaceMonitor},
+        space::DiskSpaceLevel,
     },
     error::{Error, Result},
     net::replication::snapshot_file::remove_outdated_partial_snapshot,
@@ -55,7 +55,6 @@ pub(super) struct CompactionState {
     status: watch::Sender<CompactionStatus>,
     /// The state's position at the latest call of [`Store::compact_and_wait`].
     requested_here: watch::Sender<Position>,
-    running: Mutex<()>,
     /// The count of copied state bytes at the start of the running compaction.
     copied_at_start: watch::Sender<Option<u64>>,
 }
@@ -63,17 +62,7 @@ pub(super) struct CompactionState {
 impl CompactionState {
     pub fn open(data: &Path) -> Self {
         let status = watch::Sender::new(CompactionStatus { position: read_compaction_mark(data), failure: None });
-        Self {
-            status,
-            requested_here: watch::Sender::default(),
-            running: Mutex::default(),
-            copied_at_start: watch::Sender::default(),
-        }
-    }
-
-    /// Blocks compactions while the disk is low, because two copies of the state might not fit at the same time.
-    pub async fn lock_if_low_on_space(&self, space: &SpaceMonitor) -> Option<MutexGuard<'_, ()>> {
-        if space.level() != DiskSpaceLevel::Enough { Some(self.running.lock().await) } else { None }
+        Self { status, requested_here: watch::Sender::default(), copied_at_start: watch::Sender::default() }
     }
 }
 
@@ -179,7 +168,7 @@ impl Store {
 
     /// Removes what was deleted up to `position`, which must be applied.
     async fn compact(&self, position: Position, retention: &LogRetention) -> Result<()> {
-        let _running = self.0.compaction.running.lock().await;
+        let _running = self.0.consensus.space.compaction_lock().lock_owned().await;
         let released_reserve = self.make_space_for_snapshot().await?;
         let last_purged = timeout(LOG_COMPACTION_TIMEOUT, self.replace_log_by_snapshot(retention))
             .await

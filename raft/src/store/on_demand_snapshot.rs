@@ -8,7 +8,11 @@ use tokio::time::timeout;
 use super::Store;
 use crate::{
     command::DeletionKind,
-    disk::{check_free_space, snapshot::SnapshotReader, space::ReserveGuard},
+    disk::{
+        check_free_space,
+        snapshot::SnapshotReader,
+        space::{DiskSpaceLevel, ReserveGuard},
+    },
     error::{Error, Result},
 };
 
@@ -40,7 +44,9 @@ impl Store {
 
     /// Writes a snapshot of everything that this node has applied. Returns two readers, as a backup reads it twice.
     pub(crate) async fn snapshot_for_backup(&self) -> Result<([SnapshotReader; 2], ReserveGuard)> {
-        let _no_compaction = self.0.compaction.lock_if_low_on_space(&self.0.consensus.space).await;
+        let space = &self.0.consensus.space;
+        let is_low_on_space = space.level() != DiskSpaceLevel::Enough;
+        let _no_compaction = if is_low_on_space { Some(space.compaction_lock().lock_owned().await) } else { None };
         let released_reserve = self.make_space_for_snapshot().await?;
         let readers = self.0.consensus.run_machine_job(|machine| machine.export()).await?;
         Ok((readers, released_reserve))

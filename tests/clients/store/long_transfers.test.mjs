@@ -184,7 +184,7 @@ test(
       const [, missing] = await eventually("the missing space", async () =>
         (await moim(["status", ...adminOf(first)])).match(/^node3 is not ready: .*its disk lacks (\d+) MiB/m),
       );
-      truncateSync(filler, statSync(filler).size - missing * MIB);
+      truncateSync(filler, Math.max(0, statSync(filler).size - missing * MIB));
       await eventually("a second snapshot", () => node.log().match(/installed a snapshot/g).length === 2);
       await cluster.stateHashes();
     });

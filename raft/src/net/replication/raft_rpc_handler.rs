@@ -14,7 +14,7 @@ use openraft::{
 
 use super::{leader_contact::LeaderContact, snapshot_file::SnapshotFile};
 use crate::{
-    disk::space::ReserveGuard,
+    disk::space::IncomingSnapshotSpace,
     error::{Error, Result},
     net::protocol::progress::{DurablePoint, ProgressReport},
     raft::{NodeId, SnapshotMeta, TypeConfig, Vote},
@@ -39,8 +39,8 @@ pub trait Consensus: Send + Sync + 'static {
         None
     }
     /// Frees the disk space that is reserved for a second copy of the state, so that an incoming snapshot can use it.
-    fn release_disk_reserve(&self) -> BoxFuture<'_, Option<ReserveGuard>> {
-        Box::pin(async { None })
+    fn make_space_for_snapshot(&self) -> BoxFuture<'_, IncomingSnapshotSpace> {
+        Box::pin(async { IncomingSnapshotSpace::default() })
     }
     /// Size of the node's snapshot files, which an installation deletes first if space is short. Blocks.
     fn stored_snapshot_bytes(&self) -> u64 {

@@ -268,10 +268,10 @@ impl SnapshotReceiver {
         let mut newest = self.newest_offer.subscribe();
         let _lock = self.transfer_lock.lock().await;
         let progress = self.progress.begin(meta.last.map_or(0, |id| id.index));
-        let _released_reserve = consensus.release_disk_reserve().await;
+        let space = consensus.make_space_for_snapshot().await;
         // Refuse in time, because a failed installation would stop the node.
         let needed_bytes = bytes_to_install(len, partial_snapshot_bytes(dir), consensus.stored_snapshot_bytes());
-        if let Some(missing_bytes @ 1..) = DiskCapacity::of(dir).map(|disk| disk.missing_bytes(needed_bytes)) {
+        if let Some(missing_bytes) = DiskCapacity::of(dir).and_then(|disk| space.bytes_to_free(disk, needed_bytes)) {
             let refusal = SnapshotStage::NoSpace { missing_bytes };
             progress.set_stage(refusal);
             return Err(Error::refused(format!("a snapshot was not accepted: {refusal}")));
