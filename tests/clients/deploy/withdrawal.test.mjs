@@ -195,6 +195,7 @@ test(
       first.start();
       second.start();
       await cluster.allReady();
+      await nextReports(cluster, first);
       const clients = USERS.map((user) => new Client(first.url, { auth: sign(user) }));
       await eventually("the users are refused", () => clients.every(({ connects }) => connects.length >= 2));
       await nextReports(cluster, first);
