@@ -212,7 +212,7 @@ impl SpaceMonitor {
         self.0.compaction_reserve.lock().release()
     }
 
-    /// Held by a compaction, and by other work whose copy of the state might not fit beside a compaction's.
+    /// The lock that a compaction holds. Other work takes it if a second copy of the state might not fit.
     pub fn compaction_lock(&self) -> Arc<tokio::sync::Mutex<()>> {
         Arc::clone(&self.0.compaction_lock)
     }

@@ -8,7 +8,7 @@ use crate::disk::DiskCapacity;
 /// The space that a node may take for itself between two offers: the log preallocates, and the start reserve returns.
 const GROWTH_BETWEEN_OFFERS_BYTES: u64 = EXHAUSTED_FREE_BYTES + RESERVE_BYTES;
 
-/// Keeps the compaction reserve released until it is dropped. The default holds nothing.
+/// The space for one incoming snapshot. Until it is dropped, the reserve stays released. The default holds nothing.
 #[derive(Default)]
 pub struct IncomingSnapshotSpace {
     /// The space that a compaction may still need, if one was already running.
@@ -18,7 +18,7 @@ pub struct IncomingSnapshotSpace {
 }
 
 impl IncomingSnapshotSpace {
-    /// How much the operator must free so that the next offer is accepted. `None` if `needed_bytes` fit now.
+    /// The space that the operator must free for the next offer to be accepted. `None` if `needed_bytes` fit now.
     pub fn bytes_to_free(&self, disk: DiskCapacity, needed_bytes: u64) -> Option<u64> {
         let missing_bytes = disk.missing_bytes(needed_bytes.saturating_add(self.compaction_bytes));
         (missing_bytes > 0).then(|| missing_bytes.saturating_add(GROWTH_BETWEEN_OFFERS_BYTES))
@@ -26,7 +26,7 @@ impl IncomingSnapshotSpace {
 }
 
 impl SpaceMonitor {
-    /// Blocks, but does not wait for a running compaction, which can take minutes.
+    /// Releases the reserve and takes the compaction lock if it is free, since a compaction can take minutes. Blocks.
     pub fn make_space_for_incoming_snapshot(&self) -> IncomingSnapshotSpace {
         let no_compaction = self.compaction_lock().try_lock_owned().ok();
         IncomingSnapshotSpace {
