@@ -17,7 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 struct MockAdminCluster {
     leader: &'static str,
     directory: PathBuf,
-    refuses_drains_and_upgrades: bool,
+    /// The number of drains and upgrades that are still to be refused.
+    refusals: usize,
     unready_node: Option<&'static str>,
     learner: Option<&'static str>,
     script_fails_on: Option<&'static str>,
@@ -54,6 +55,10 @@ impl MockAdminCluster {
         format!("{interrupt_now}; {interrupt_later_in_background} {restart_unless_failing}")
     }
 
+    fn take_refusal(&mut self) -> bool {
+        self.refusals.checked_sub(1).inspect(|left| self.refusals = *left).is_some()
+    }
+
     fn node_status(&self, name: &str) -> Value {
         let upgraded = self.upgraded.iter().any(|other| other == name);
         let restarted = upgraded || self.directory.join(name).exists();
@@ -85,7 +90,7 @@ async fn mock_drain_route(
     Path(name): Path<String>,
 ) -> (StatusCode, Json<Value>) {
     let mut mock = mock.lock().await;
-    if mock.refuses_drains_and_upgrades {
+    if mock.take_refusal() {
         let error = json!({ "error": { "code": "drain_refused", "message": "node b is draining" } });
         return (StatusCode::CONFLICT, Json(error));
     }
@@ -99,7 +104,7 @@ async fn mock_upgrade_route(
 ) -> (StatusCode, Json<Value>) {
     let mut mock = mock.lock().await;
     let refused = |code, why| (StatusCode::CONFLICT, Json(json!({ "error": { "code": code, "message": why } })));
-    if mock.refuses_drains_and_upgrades {
+    if mock.take_refusal() {
         return refused("refused", "/bin/moim is not moim");
     }
     if mock.needs_restart == Some(&name) {
@@ -144,7 +149,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
     let mut mock = MockAdminCluster {
         leader: "a",
         directory: directory.path().to_path_buf(),
-        refuses_drains_and_upgrades: false,
+        refusals: 0,
         unready_node: None,
         interrupt_during: None,
         interrupt_signal: "INT",
@@ -252,7 +257,7 @@ async fn refused_upgrade_does_not_fall_back_to_a_restart() {
     let run = run_rolling_restart(|mock| {
         mock.in_place = true;
         mock.needs_restart = Some("c");
-        mock.refuses_drains_and_upgrades = true;
+        mock.refusals = 2;
     })
     .await;
     assert_eq!(run.code, Some(3));
@@ -270,10 +275,24 @@ async fn rolling_restart_does_not_start_if_a_node_is_not_ready() {
 
 #[tokio::test]
 async fn refused_drain_stops_the_rolling_restart_with_its_reason() {
-    let run = run_rolling_restart(|mock| mock.refuses_drains_and_upgrades = true).await;
+    let run = run_rolling_restart(|mock| mock.refusals = 2).await;
     assert_eq!(run.code, Some(3));
     assert!(run.stderr.contains("node b is draining"), "{}", run.stderr);
     assert!(run.restarted.is_empty());
+}
+
+#[tokio::test]
+async fn single_refusal_does_not_stop_the_rolling_restart() {
+    for in_place in [false, true] {
+        let run = run_rolling_restart(|mock| {
+            mock.in_place = in_place;
+            mock.refusals = 1;
+        })
+        .await;
+        assert_eq!(run.code, Some(0), "{}", run.stderr);
+        assert_eq!(run.stderr.matches("; trying once more").count(), 1, "{}", run.stderr);
+        assert_eq!(if in_place { run.upgraded } else { run.restarted }, ["b", "c", "a"]);
+    }
 }
 
 #[tokio::test]

@@ -81,10 +81,14 @@ impl Deploy {
         let cluster = self.poller.latest();
         warn_if_upgrade_irreversible(cluster, &id, plan.next_level(&id, cluster), self.options.progress).await;
 
-        let upgraded = if self.options.methods.in_place { self.try_upgrade(step).await? } else { None };
-        if upgraded.is_none() {
-            self.drain_and_restart(step).await?;
-        }
+        let upgraded = match self.replace_process(step).await {
+            // The node queries the other voters only once, so it also refuses during a pause that the gate tolerates.
+            Err(refusal @ CliError::Unsafe(_)) if self.runs_old_process(step) => {
+                self.print_progress(&format!("{refusal}; trying once more"));
+                self.replace_process(step).await?
+            }
+            result => result?,
+        };
 
         let took_ms = step.began.elapsed().as_millis() as u64;
         let node = self.poller.latest().node_by_id(&id).cloned().unwrap_or_default();
@@ -102,6 +106,20 @@ impl Deploy {
         self.print_progress(&report.to_string());
         self.reports.push(report);
         watch_result
+    }
+
+    /// Upgrades the node in place, or else restarts it and returns `None`.
+    async fn replace_process(&mut self, step: &mut CurrentStep) -> Result<Option<UpgradeClientImpact>, CliError> {
+        let upgraded = if self.options.methods.in_place { self.try_upgrade(step).await? } else { None };
+        if upgraded.is_none() {
+            self.drain_and_restart(step).await?;
+        }
+        Ok(upgraded)
+    }
+
+    /// False after an upgrade that failed, because the previous binary then continues as a new incarnation.
+    fn runs_old_process(&self, step: &CurrentStep) -> bool {
+        self.poller.latest().node_by_id(&step.node.id).is_some_and(|node| node.incarnation <= step.node.incarnation)
     }
 
     /// Upgrades a node in place. Returns `None` if it has to be restarted instead.
