@@ -115,17 +115,6 @@ export class Client {
     return answer;
   }
 
-  /// Joins a room. As the manual tells apps to, it repeats a join whose ack was lost with the connection.
-  async join(room) {
-    try {
-      return await this.ok("join", room);
-    } catch (error) {
-      if (this.socket.connected || !this.socket.active) throw error;
-      await eventually(`${this.user ?? "guest"} reconnects`, () => this.socket.connected);
-      return this.join(room);
-    }
-  }
-
   events(name, where = () => true) {
     return this.log.filter(({ event, args }) => event === name && where(...args)).map(({ args }) => args);
   }

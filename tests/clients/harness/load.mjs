@@ -60,7 +60,7 @@ export class Load {
         load.ledger.add(name, client);
         const own = [`${load.prefix}-r${i % rooms}`, `${load.prefix}-r${(i + 7) % rooms}`];
         for (const room of own) {
-          await client.join(room);
+          await client.ok("join", room);
           load.ledger.joined(name, room);
         }
         return { name, client, rooms: own, n: 0, sends: false, last: undefined, sentAt: 0, longestWait: 0 };

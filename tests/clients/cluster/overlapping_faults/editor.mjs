@@ -23,7 +23,7 @@ export class Editor {
     const user = `editor${index}`;
     const client = await Client.ready(url, { user, transports: transportsOf(index) });
     discardLateEvents(client.socket);
-    await client.join(ROOM);
+    await client.ok("join", ROOM);
     return Object.assign(new Editor(), { user, client, random: rng(seed, user) });
   }
 
