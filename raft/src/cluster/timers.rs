@@ -114,7 +114,9 @@ impl ClusterTimers {
             };
             self.switch_intake(&intake, &next_intake);
             intake = next_intake;
-            if intake != ProposalIntake::Open {
+            // `now` is when the tick was due. A leader that was paused has watched nobody, like one that was cut off.
+            let was_paused = now.elapsed() >= NO_QUORUM_TIMEOUT;
+            if intake != ProposalIntake::Open || was_paused {
                 leading = None;
                 continue;
             }
