@@ -347,10 +347,11 @@ impl AuthHookClient {
         abandoned: impl Future<Output = ()>,
         sent_at: &mut Instant,
     ) -> Option<PostResult> {
+        let body = body.to_string();
         let slot = tokio::select! {
             biased;
             () = abandoned => return None,
-            slot = self.endpoint.acquire_slot(address, HOOK_SLOT_WAIT_MAX) => slot,
+            slot = self.endpoint.acquire_slot(address, &body, HOOK_SLOT_WAIT_MAX) => slot,
         };
         let slot = match slot {
             Ok(slot) => slot,
@@ -359,7 +360,7 @@ impl AuthHookClient {
         };
         let request = JsonRequest {
             headers: HeaderMap::new(),
-            body: body.to_string(),
+            body,
             response_bytes_max: HOOK_RESPONSE_BYTES_MAX,
             is_idempotent: false,
         };

@@ -1,13 +1,19 @@
 //! Decides how many requests a node may have at one backend, and how long each is awaited.
 //!
 //! **Slow start.** A queue and a long distance look alike until responses arrive. So a node sends a small initial
-//! number of requests, plus as many as the backend has just shown that it can complete in time (Little's law). A
-//! backend that responds well within the timeout gets the maximum after one round trip.
+//! number of requests, plus as many as the latest *timely* response (within the timeout) shows that the backend can
+//! complete in time (Little's law). A backend that responds well within the timeout gets the maximum after one round
+//! trip.
 //!
-//! **The limit** stays at its maximum while responses are *timely* (within the timeout). Late responses show a queue at
-//! the backend. The limit then falls to what the backend completes for this node in half a timeout, and grows again
-//! with timely responses. Each node sees the queue that all of them cause, so they need no coordination. A request that
-//! gets no response leaves the limit alone, because it may hang on one client's data.
+//! **A queue is assumed only while all slots are taken.** A queue at the backend fills them, because its responses
+//! prove less and less. Requests that are slow because of their own data leave slots free, and so change nothing.
+//!
+//! **The limit** stays at its maximum until all slots are taken and most responses are late. It then falls to what the
+//! backend completes for this node in half a timeout, and grows again with timely responses. Each node sees the queue
+//! that all of them cause, so they need no coordination.
+//!
+//! **Retries** of requests that have timed out may take at most half of the slots, and fewer if few responses are
+//! timely (a *retry budget*). Slow requests that are sent again and again therefore never take all slots.
 //!
 //! **The timeout** of a request restarts on *progress*, which is a response to a request that was ahead of it. The
 //! logins that overran the backend before the limit fell are therefore finished, instead of being sent again. Events
@@ -32,8 +38,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Fewer requests than this may all be slow because of their own data, so they are no evidence of a queue.
-const QUEUE_REQUESTS_MIN: usize = 8;
 /// The limit grows quickly while the latency is below this fraction of the timeout, and slowly above it.
 const TARGET_LATENCY: f64 = 0.8;
 /// Slow growth, in slots per round trip. It evens out the limits of the nodes.
@@ -42,8 +46,6 @@ const LINEAR_GROWTH: f64 = 0.25;
 const REORDERING: f64 = 0.2;
 /// Timeouts without progress that a request is given if the backend is known to have a queue.
 const QUEUED_TIMEOUTS: u32 = 3;
-/// This many overtaken requests are taken for a queue, rather than for requests that each hang on their own data.
-const MANY_OVERTAKEN: usize = 4;
 /// Timeouts that a full initial burst is given, which may have caused a queue before there is any evidence of one.
 const BURST_TIMEOUTS: u32 = 2;
 /// Timeouts without progress after which a request is lost.
@@ -62,6 +64,19 @@ pub struct Concurrency {
 pub struct RequestId(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    First,
+    /// The same request has recently taken longer than the timeout.
+    Retry,
+}
+
+pub struct SlotCounts {
+    pub total: usize,
+    /// How many of them retries may take.
+    pub retries: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestState {
     Awaited,
     /// The request's client is told of the timeout, but the request keeps its slot.
@@ -71,6 +86,7 @@ pub enum RequestState {
 }
 
 struct Request {
+    attempt: Attempt,
     sent_at: Instant,
     /// The number of responses to other requests since this one was sent.
     later_responses: u32,
@@ -86,18 +102,23 @@ impl Request {
     }
 }
 
+struct Response {
+    arrived_at: Instant,
+    is_timely: bool,
+}
+
 pub struct ConcurrencyLimit {
     timeout: Duration,
     initial: usize,
     max: f64,
     limit: f64,
-    /// The slots beyond `initial` that the latest response justifies.
+    /// The slots beyond `initial` that the latest timely response justifies.
     proven: usize,
     sends_only_probes: bool,
     next_id: u64,
     in_flight: BTreeMap<RequestId, Request>,
-    /// When the latest responses arrived, oldest first.
-    responses: VecDeque<Instant>,
+    /// The latest responses, oldest first.
+    responses: VecDeque<Response>,
     last_request_ended_at: Option<Instant>,
     saturated_at: Option<Instant>,
 }
@@ -120,14 +141,38 @@ impl ConcurrencyLimit {
     }
 
     /// How many requests may be in flight now.
-    pub fn slots(&self, now: Instant) -> usize {
+    pub fn slots(&self, now: Instant) -> SlotCounts {
+        let retry_budget = 1 + self.timely_responses(now) / 2;
+        let mut slots = SlotCounts { total: self.total_slots(), retries: retry_budget.min(self.window().div_ceil(2)) };
         let needs_probe = self.in_flight.values().all(|request| request.time_without_progress(now) >= self.timeout);
-        let limit = if self.sends_only_probes { 1 } else { self.window() };
-        if needs_probe { limit.max(self.in_flight.len() + 1) } else { limit }
+        if needs_probe {
+            slots.total = slots.total.max(self.in_flight.len() + 1);
+            slots.retries = slots.retries.max(self.retries_in_flight() + 1);
+        }
+        slots
     }
 
     fn window(&self) -> usize {
-        (self.limit as usize).min(self.initial + self.proven)
+        if self.sends_only_probes { 1 } else { (self.limit as usize).min(self.initial + self.proven) }
+    }
+
+    /// Half of the window remains for first attempts, even if it has shrunk while retries were in flight.
+    fn total_slots(&self) -> usize {
+        self.window() + self.retries_in_flight().saturating_sub(self.window() / 2)
+    }
+
+    fn retries_in_flight(&self) -> usize {
+        self.in_flight.values().filter(|request| request.attempt == Attempt::Retry).count()
+    }
+
+    fn is_full(&self) -> bool {
+        self.in_flight.len() >= self.total_slots()
+    }
+
+    /// The number of timely responses within the last timeout.
+    fn timely_responses(&self, now: Instant) -> usize {
+        let recent = self.responses.iter().filter(|response| now - response.arrived_at <= self.timeout);
+        recent.filter(|response| response.is_timely).count()
     }
 
     /// The age of the oldest request that is still awaited after its first timeout, or zero.
@@ -137,7 +182,7 @@ impl ConcurrencyLimit {
     }
 
     pub fn last_response_at(&self) -> Option<Instant> {
-        self.responses.back().copied()
+        self.responses.back().map(|response| response.arrived_at)
     }
 
     /// When the backend was last seen to respond steadily, but to fewer requests than there are.
@@ -151,7 +196,7 @@ impl ConcurrencyLimit {
             && self.in_flight.values().next().is_some_and(|oldest| oldest.state != RequestState::Awaited)
     }
 
-    pub fn begin(&mut self, now: Instant) -> RequestId {
+    pub fn begin(&mut self, attempt: Attempt, now: Instant) -> RequestId {
         let has_been_idle = self.in_flight.is_empty()
             && self.last_request_ended_at.is_some_and(|at| now - at >= self.timeout * IDLE_TIMEOUTS);
         if has_been_idle {
@@ -161,6 +206,7 @@ impl ConcurrencyLimit {
         let id = RequestId(self.next_id);
         self.next_id += 1;
         let request = Request {
+            attempt,
             sent_at: now,
             later_responses: 0,
             first_progress_at: None,
@@ -185,56 +231,42 @@ impl ConcurrencyLimit {
         request.state
     }
 
-    /// How many timeouts a request may go without progress. Other nodes' requests may be ahead of it, and this node
-    /// does not see their responses.
+    /// How many timeouts a request may go without progress. In a queue, other nodes' requests may be ahead of it, and
+    /// this node does not see their responses.
     fn timeouts_allowed(&self, id: RequestId, now: Instant) -> u32 {
-        let Some(request) = self.in_flight.get(&id) else { return 1 };
-        if self.hangs_alone(request) {
+        if !self.is_full() && !self.is_reduced() {
             return 1;
         }
-        let has_responded_lately = self.last_response_at().is_some_and(|at| now - at < self.timeout * QUEUED_TIMEOUTS);
-        let is_throttled = self.is_reduced() && has_responded_lately;
-        let is_advancing = request.progress_at.is_some() && self.in_flight.len() >= QUEUE_REQUESTS_MIN;
-        if is_throttled || is_advancing {
+        if self.last_response_at().is_some_and(|at| now - at < self.timeout * QUEUED_TIMEOUTS) {
             return QUEUED_TIMEOUTS;
         }
         // The newest request is exempt, so that its client's next attempt probes a backend that is down.
         let is_newest = self.in_flight.keys().next_back() == Some(&id);
-        let is_burst = self.in_flight.len() >= self.initial;
-        if is_burst && !is_newest { BURST_TIMEOUTS } else { 1 }
-    }
-
-    /// True if the request is overtaken, and seems to be in no queue. If many are overtaken but make progress, the
-    /// backend answers some kinds at once, such as refusals, while the others queue for its database.
-    fn hangs_alone(&self, request: &Request) -> bool {
-        let overtaken = || self.in_flight.values().filter(|other| other.is_overtaken).count();
-        request.is_overtaken && (request.progress_at.is_none() || overtaken() < MANY_OVERTAKEN)
+        if is_newest { 1 } else { BURST_TIMEOUTS }
     }
 
     pub fn end_without_response(&mut self, id: RequestId, now: Instant) {
-        let were_all_slots_held = self.in_flight.len() >= self.window();
+        let was_full = self.is_full();
         let Some(request) = self.in_flight.remove(&id) else { return };
         self.last_request_ended_at = Some(now);
         let is_silent = self.last_response_at().is_none_or(|at| now - at >= self.timeout * LOST_TIMEOUTS);
-        if request.state == RequestState::Lost && is_silent && were_all_slots_held {
+        if request.state == RequestState::Lost && is_silent && was_full {
             self.sends_only_probes = true;
         }
     }
 
     pub fn end_with_response(&mut self, id: RequestId, now: Instant) {
+        let was_full = self.is_full();
         let concurrency = self.in_flight.len();
         let Some(answered) = self.in_flight.remove(&id) else { return };
-        self.last_request_ended_at = Some(now);
-        self.sends_only_probes = false;
-        self.record_response_time(now);
-
         let latency = now - answered.sent_at;
         let is_timely = latency < self.timeout;
+        self.last_request_ended_at = Some(now);
+        self.sends_only_probes = false;
+        self.record_response(Response { arrived_at: now, is_timely });
+
         let reordering = self.timeout.mul_f64(REORDERING);
-        // The rate at which the backend responded during this request. If the request took long, that understates what
-        // a backend without a queue can do, so the responses of the last timeout count as well.
-        let rate = f64::from(answered.later_responses + 1) / latency.div_duration_f64(self.timeout);
-        self.proven = ((rate * TARGET_LATENCY).min(self.max) as usize).max(self.responses.len());
+        let mut overtaken = 0;
         for other in self.in_flight.values_mut() {
             other.later_responses += 1;
             if other.sent_at + reordering >= answered.sent_at {
@@ -242,18 +274,21 @@ impl ConcurrencyLimit {
                 other.progress_at = Some(now);
             } else if is_timely {
                 other.is_overtaken = true;
+                overtaken += 1;
             }
         }
 
         let completed_in_half_a_timeout = self.responses.len() as f64 / 2.0;
         if is_timely {
-            let is_limiting = self.is_reduced() && concurrency >= self.limit as usize;
+            let is_limiting = self.is_reduced() && was_full;
             if is_limiting && self.saturated_at.is_some_and(|at| now - at < self.timeout * LOST_TIMEOUTS) {
                 self.saturated_at = Some(now);
             }
+            // The requests that this one has overtaken did not delay it, so the backend can take them in addition.
+            self.proven = self.capacity_shown_by(&answered, latency) + overtaken;
             self.limit =
                 (self.limit + self.growth(latency, concurrency)).max(completed_in_half_a_timeout).min(self.max);
-        } else if !self.hangs_alone(&answered) && (self.is_reduced() || concurrency >= QUEUE_REQUESTS_MIN) {
+        } else if was_full && 2 * self.timely_responses(now) < self.responses.len() {
             self.limit = completed_in_half_a_timeout.clamp(1.0, self.max);
             // A backend that hung and has returned responds late too, but to all requests at once.
             if answered.first_progress_at.is_some_and(|at| now - at > reordering) {
@@ -267,13 +302,22 @@ impl ConcurrencyLimit {
     }
 
     /// Keeps the responses of the last timeout, but no more than can affect the limit.
-    fn record_response_time(&mut self, now: Instant) {
-        self.responses.push_back(now);
+    fn record_response(&mut self, response: Response) {
+        let now = response.arrived_at;
+        self.responses.push_back(response);
         while self.responses.len() as f64 > 2.0 * self.max
-            || self.responses.front().is_some_and(|at| now - *at > self.timeout)
+            || self.responses.front().is_some_and(|oldest| now - oldest.arrived_at > self.timeout)
         {
             self.responses.pop_front();
         }
+    }
+
+    /// How many requests the backend can complete in time, at the rate at which it responded during this one. If the
+    /// request took long, that understates what a backend without a queue can do, so the responses of the last timeout
+    /// count as well.
+    fn capacity_shown_by(&self, answered: &Request, latency: Duration) -> usize {
+        let rate = f64::from(answered.later_responses + 1) / latency.div_duration_f64(self.timeout);
+        ((rate * TARGET_LATENCY).min(self.max) as usize).max(self.responses.len())
     }
 
     /// The slots that one timely response adds. One slot for each doubles the limit in a round trip.

@@ -20,8 +20,9 @@ use tokio::{
 };
 
 use super::{
-    concurrency_limit::{Concurrency, ConcurrencyLimit, RequestState},
+    concurrency_limit::{Attempt, Concurrency, ConcurrencyLimit, RequestState},
     header_file::HeaderFile,
+    timed_out_requests::{RequestKey, TimedOutRequests},
 };
 use crate::{
     config::backend_urls::parse_url_setting,
@@ -52,8 +53,19 @@ struct Slots {
     /// The setting that holds the URL.
     setting: &'static str,
     quota: AddressQuota,
+    /// A retry needs a permit from this quota before it waits for a slot.
+    retry_quota: AddressQuota,
     limit: Mutex<ConcurrencyLimit>,
+    timed_out: Mutex<TimedOutRequests>,
     log_throttle: LogThrottle,
+}
+
+/// The permission to send one request.
+pub struct Slot {
+    key: RequestKey,
+    attempt: Attempt,
+    _permit: QuotaPermit,
+    _retry_permit: Option<QuotaPermit>,
 }
 
 pub struct JsonRequest {
@@ -100,7 +112,9 @@ impl Endpoint {
         let slots = Slots {
             setting,
             quota: new_quota(concurrency.initial),
+            retry_quota: new_quota(1),
             limit: Mutex::new(ConcurrencyLimit::new(concurrency, timeout)),
+            timed_out: Mutex::default(),
             log_throttle: LogThrottle::new(RECENT_WINDOW),
         };
         Ok(Self {
@@ -144,9 +158,9 @@ impl Endpoint {
         }
     }
 
-    /// Waits for a slot for this client address: for `wait_max` while the backend responds, otherwise for one timeout.
+    /// Waits for a slot for this client's request: for `wait_max` while the backend responds, otherwise for one timeout.
     /// The wait does not shorten the request's own timeout, or under overload all requests would fail.
-    pub async fn acquire_slot(&self, address: IpAddr, wait_max: Duration) -> Result<QuotaPermit, RequestFailure> {
+    pub async fn acquire_slot(&self, address: IpAddr, body: &str, wait_max: Duration) -> Result<Slot, RequestFailure> {
         let stalled = async {
             sleep(self.timeout).await;
             while !self.slots.limit.lock().is_stalled(Instant::now()) {
@@ -155,7 +169,7 @@ impl Endpoint {
         };
         tokio::select! {
             biased;
-            slot = self.slots.quota.acquire(address) => Ok(slot),
+            slot = self.slots.acquire(address, RequestKey::of(body)) => Ok(slot),
             () = stalled => Err(RequestFailure::Timeout(self.timeout)),
             () = sleep(wait_max) => Err(RequestFailure::Busy("this node")),
         }
@@ -163,7 +177,7 @@ impl Endpoint {
 
     /// Posts a request that a client has caused. It keeps its slot for as long as the backend may be working on it,
     /// even if it times out or this future is dropped.
-    pub async fn post_in_slot(&self, slot: QuotaPermit, request: JsonRequest) -> PostResult {
+    pub async fn post_in_slot(&self, slot: Slot, request: JsonRequest) -> PostResult {
         let (result_tx, result_rx) = oneshot::channel();
         let request = self.slots.clone().run_request(slot, self.fetch(request)?, self.timeout, result_tx);
         {
@@ -201,15 +215,25 @@ impl Endpoint {
 }
 
 impl Slots {
+    async fn acquire(&self, address: IpAddr, key: RequestKey) -> Slot {
+        let attempt = self.timed_out.lock().record_attempt(key, Instant::now());
+        let retry_permit = match attempt {
+            Attempt::First => None,
+            Attempt::Retry => Some(self.retry_quota.acquire(address).await),
+        };
+        Slot { key, attempt, _permit: self.quota.acquire(address).await, _retry_permit: retry_permit }
+    }
+
     /// Holds the slot until the request is answered or lost. Drops `result_tx` when the request times out.
     async fn run_request(
         self: Arc<Self>,
-        _slot: QuotaPermit,
+        slot: Slot,
         response: impl Future<Output = PostResult>,
         timeout: Duration,
         result_tx: oneshot::Sender<PostResult>,
     ) {
-        let id = self.update(ConcurrencyLimit::begin);
+        let id = self.update(|limit, now| limit.begin(slot.attempt, now));
+        let sent_at = Instant::now();
         let mut result_tx = Some(result_tx);
         let mut response = pin!(response);
         let mut until_check = timeout;
@@ -217,6 +241,7 @@ impl Slots {
             if let Ok(result) = tokio::time::timeout(until_check, &mut response).await {
                 break result;
             }
+            self.timed_out.lock().insert(slot.key, Instant::now());
             match self.update(|limit, now| limit.check(id, now)) {
                 RequestState::Awaited => {}
                 RequestState::TimedOut => result_tx = None,
@@ -224,6 +249,9 @@ impl Slots {
             }
             until_check = timeout / CHECKS_PER_TIMEOUT;
         };
+        if sent_at.elapsed() < timeout {
+            self.timed_out.lock().remove(slot.key);
+        }
 
         if result.as_ref().is_ok_and(|response| !is_unreachable_status(response.status())) {
             let is_saturated = self.update(|limit, now| {
@@ -242,12 +270,14 @@ impl Slots {
         }
     }
 
-    /// Changes the limit, and resizes the quota to match.
+    /// Changes the limit, and resizes the quotas to match.
     fn update<T>(&self, change: impl FnOnce(&mut ConcurrencyLimit, Instant) -> T) -> T {
         let mut limit = self.limit.lock();
         let now = Instant::now();
         let result = change(&mut limit, now);
-        self.quota.resize(limit.slots(now));
+        let slots = limit.slots(now);
+        self.quota.resize(slots.total);
+        self.retry_quota.resize(slots.retries);
         result
     }
 

@@ -139,7 +139,7 @@ impl EventHooks {
             timeout(self.timeout(), sender.user_slots.acquire()).await.map_err(|_| RequestFailure::Busy("one user"))?;
         let slot = tokio::select! {
             biased;
-            slot = endpoint.acquire_slot(sender.address, self.timeout()) => slot?,
+            slot = endpoint.acquire_slot(sender.address, &request.body, self.timeout()) => slot?,
             () = self.wait_for_cutoff() => return Err(too_late()),
         };
         let _in_flight = self.in_flight.begin();

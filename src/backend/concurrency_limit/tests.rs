@@ -14,10 +14,33 @@ const SEEDS: u64 = 10;
 
 struct Node {
     limit: ConcurrencyLimit,
-    /// When each client that has no request in flight arrives.
-    clients: Vec<u64>,
-    /// The requests in flight, and whether their clients still wait.
-    requests: BTreeMap<RequestId, bool>,
+    /// The clients that have no request in flight.
+    clients: Vec<Client>,
+    /// The requests in flight, each with its client if that still waits.
+    requests: BTreeMap<RequestId, Option<Client>>,
+}
+
+#[derive(Clone, Copy)]
+struct Client {
+    arrival: u64,
+    attempt: Attempt,
+    /// If set, the backend takes this long for the request, without a thread.
+    own_latency: Option<u64>,
+}
+
+impl Client {
+    fn is_quick(&self) -> bool {
+        self.own_latency.is_some_and(|latency| latency < TIMEOUT)
+    }
+
+    /// A slow client repeats its request even after a response.
+    fn is_slow(&self) -> bool {
+        self.own_latency.is_some_and(|latency| latency >= TIMEOUT)
+    }
+
+    fn retrying(self, now: u64) -> Self {
+        Self { arrival: now + RECONNECT_DELAY, attempt: Attempt::Retry, ..self }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -47,12 +70,14 @@ struct Simulation {
     queue: VecDeque<Job>,
     /// Each with the time at which it is done.
     running: Vec<(u64, Job)>,
-    instant_responses: Vec<(u64, Job)>,
+    /// The same for requests that need no thread.
+    unqueued: Vec<(u64, Job)>,
     sent: usize,
     /// Responses that no client was waiting for.
     wasted: usize,
     last_latency: u64,
     lowest_limit: f64,
+    longest_quick_wait: u64,
 }
 
 impl Simulation {
@@ -76,11 +101,12 @@ impl Simulation {
             is_paused: false,
             queue: VecDeque::new(),
             running: Vec::new(),
-            instant_responses: Vec::new(),
+            unqueued: Vec::new(),
             sent: 0,
             wasted: 0,
             last_latency: 0,
             lowest_limit: MAX as f64,
+            longest_quick_wait: 0,
         }
     }
 
@@ -97,8 +123,34 @@ impl Simulation {
     fn add_wave(&mut self, clients: usize) {
         for n in 0..clients {
             let arrival = self.now + self.random_below(300);
-            self.nodes[n % NODES].clients.push(arrival);
+            self.nodes[n % NODES].clients.push(Client { arrival, attempt: Attempt::First, own_latency: None });
         }
+    }
+
+    /// Adds a client to the first node, whose request takes `latency` whatever else the backend does.
+    fn add_client(&mut self, delay: u64, latency: u64) {
+        let client = Client { arrival: self.now + delay, attempt: Attempt::First, own_latency: Some(latency) };
+        self.nodes[0].clients.push(client);
+    }
+
+    /// Adds clients that arrive within one timeout.
+    fn add_slow_clients(&mut self, clients: usize, latency: u64) {
+        for _ in 0..clients {
+            let delay = self.random_below(TIMEOUT);
+            self.add_client(delay, latency);
+        }
+    }
+
+    /// Runs for `time`, while a client whose request takes `latency` arrives in each `interval`. Returns the longest
+    /// time that one of them has waited for a slot.
+    fn run_with_quick_clients(&mut self, time: u64, interval: u64, latency: u64) -> u64 {
+        self.longest_quick_wait = 0;
+        for _ in 0..time / interval {
+            self.add_client(0, latency);
+            self.run_for(interval);
+        }
+        let waiting = self.nodes[0].clients.iter().filter(|client| client.is_quick());
+        waiting.map(|client| self.now - client.arrival).fold(self.longest_quick_wait, u64::max)
     }
 
     fn run_for(&mut self, time: u64) {
@@ -110,7 +162,7 @@ impl Simulation {
     /// Runs until all clients are in, and returns how long that took.
     fn finish(&mut self) -> u64 {
         let began = self.now;
-        while self.nodes.iter().any(|node| !node.clients.is_empty() || node.requests.values().any(|waits| *waits)) {
+        while self.nodes.iter().any(|node| !node.clients.is_empty() || node.requests.values().any(Option::is_some)) {
             self.step();
             assert!(self.now - began < 2_000_000, "the wave never ends");
         }
@@ -153,10 +205,12 @@ impl Simulation {
     fn deliver_responses(&mut self) {
         let now = self.instant();
         let done = self.running.extract_if(.., |(done_at, _)| *done_at <= self.now);
-        for (_, job) in done.chain(self.instant_responses.drain(..)) {
+        for (_, job) in done.chain(self.unqueued.extract_if(.., |(done_at, _)| *done_at <= self.now)) {
             let node = &mut self.nodes[job.node];
-            if node.requests.remove(&job.id) != Some(true) {
-                self.wasted += 1;
+            match node.requests.remove(&job.id).flatten() {
+                None => self.wasted += 1,
+                Some(client) if client.is_slow() => node.clients.push(client.retrying(self.now)),
+                Some(_) => {}
             }
             node.limit.end_with_response(job.id, now);
             self.last_latency = self.now - job.sent_at;
@@ -166,11 +220,11 @@ impl Simulation {
     fn check_requests(&mut self, node: usize) {
         let now = self.instant();
         let Node { limit, clients, requests } = &mut self.nodes[node];
-        requests.retain(|id, client_waits| {
+        requests.retain(|id, waiting_client| {
             let state = limit.check(*id, now);
             let is_past_deadline = self.has_deadline && now - limit.in_flight[id].sent_at >= limit.timeout;
-            if (state != RequestState::Awaited || is_past_deadline) && std::mem::take(client_waits) {
-                clients.push(self.now + RECONNECT_DELAY);
+            if state != RequestState::Awaited || is_past_deadline {
+                clients.extend(waiting_client.take().map(|client| client.retrying(self.now)));
             }
             if state == RequestState::Lost {
                 limit.end_without_response(*id, now);
@@ -179,22 +233,35 @@ impl Simulation {
         });
     }
 
+    /// Sends events in order of arrival, and logins newest first.
     fn send_requests(&mut self, index: usize) {
         let now = self.instant();
         loop {
-            let node = &mut self.nodes[index];
-            if node.requests.len() >= node.limit.slots(now) {
+            let Node { limit, clients, requests } = &mut self.nodes[index];
+            let slots = limit.slots(now);
+            if requests.len() >= slots.total {
                 return;
             }
-            let Some(client) = node.clients.iter().position(|arrival| *arrival <= self.now) else { return };
-            node.clients.swap_remove(client);
-            let id = node.limit.begin(now);
-            node.requests.insert(id, true);
+            let may_retry = limit.retries_in_flight() < slots.retries;
+            let may_send =
+                |client: Client| client.arrival <= self.now && (client.attempt == Attempt::First || may_retry);
+            let waiting = (0..clients.len()).filter(|n| may_send(clients[*n]));
+            let arrival = |n: &usize| clients[*n].arrival;
+            let next = if self.has_deadline { waiting.min_by_key(arrival) } else { waiting.max_by_key(arrival) };
+            let Some(next) = next else { return };
+            let client = clients.swap_remove(next);
+            let id = limit.begin(client.attempt, now);
+            requests.insert(id, Some(client));
             self.sent += 1;
+            if client.is_quick() {
+                self.longest_quick_wait = self.longest_quick_wait.max(self.now - client.arrival);
+            }
+
             let job = Job { node: index, id, sent_at: self.now };
             let percentile = self.random_below(100);
-            if percentile < self.instant_percent {
-                self.instant_responses.push((self.now, job));
+            let instant_latency = (percentile < self.instant_percent).then_some(0);
+            if let Some(latency) = client.own_latency.or(instant_latency) {
+                self.unqueued.push((self.now + latency, job));
             } else if percentile >= self.dropped_percent {
                 self.queue.push_back(job);
             }
@@ -374,4 +441,76 @@ fn few_late_responses_do_not_lower_the_limit() {
     simulation.run_for(60_000);
     assert!(simulation.wasted > 0);
     assert_eq!(simulation.lowest_limit, MAX as f64);
+}
+
+/// The latencies of slow requests: just beyond the timeout, well beyond it, and for ever.
+const SLOW_LATENCIES: [u64; 5] = [3200, 4000, 6000, 20_000, 1_000_000];
+
+#[test]
+fn slow_requests_delay_no_quick_ones() {
+    for (seed, slow_latency) in (0..).zip(SLOW_LATENCIES) {
+        for (slow_clients, quick_latency, interval) in [(20, 10, 330), (40, 10, 330), (40, 10, 10_000), (20, 300, 50)] {
+            for has_deadline in [false, true] {
+                let mut simulation = Simulation::new(seed, UNLIMITED, 0..0);
+                simulation.has_deadline = has_deadline;
+                simulation.run_with_quick_clients(interval, interval, quick_latency);
+                simulation.run_for(quick_latency);
+                simulation.add_slow_clients(slow_clients, slow_latency);
+                let wait = simulation.run_with_quick_clients(60_000, interval, quick_latency);
+                let case = format!("{slow_clients} × {slow_latency} ms beside {quick_latency} ms every {interval} ms");
+                assert!(wait <= STEP, "{case}: waited {wait} ms");
+                assert!(!simulation.is_saturated(), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn retries_of_more_slow_requests_than_there_are_slots_delay_no_quick_ones() {
+    for (seed, slow_latency) in (0..).zip(SLOW_LATENCIES) {
+        let mut simulation = Simulation::new(seed, UNLIMITED, 0..0);
+        let mut wait = 0;
+        for _ in 0..10 {
+            wait = wait.max(simulation.run_with_quick_clients(2 * TIMEOUT, 330, 10));
+            simulation.add_slow_clients(MAX / 2, slow_latency);
+        }
+        assert!(wait <= STEP, "{slow_latency} ms: waited {wait} ms");
+        assert!(!simulation.is_saturated(), "{slow_latency} ms");
+    }
+}
+
+#[test]
+fn quick_requests_recover_after_slow_ones_have_taken_all_slots() {
+    for (seed, slow_latency) in (0..).zip(SLOW_LATENCIES) {
+        let mut simulation = Simulation::new(seed, UNLIMITED, 0..0);
+        simulation.add_slow_clients(2 * MAX, slow_latency);
+        simulation.run_with_quick_clients(60_000, 330, 10);
+        let wait = simulation.run_with_quick_clients(60_000, 330, 10);
+        assert!(wait <= STEP, "{slow_latency} ms: waited {wait} ms");
+    }
+}
+
+#[test]
+fn backend_whose_slowest_responses_are_late_is_never_throttled() {
+    for seed in 0..SEEDS {
+        for service_time in [10..4000, 1500..3200] {
+            let mut simulation = Simulation::new(seed, UNLIMITED, service_time);
+            simulation.add_wave(2000);
+            simulation.finish();
+            assert_eq!(simulation.lowest_limit, MAX as f64);
+        }
+    }
+}
+
+#[test]
+fn queue_of_events_is_noticed_beside_quick_refusals() {
+    for seed in 0..SEEDS {
+        let mut simulation = Simulation::new(seed, 3, 100..100);
+        simulation.has_deadline = true;
+        simulation.instant_percent = 20;
+        simulation.add_wave(2000);
+        simulation.finish();
+        assert!(simulation.sent < 2000 * 3 / 2, "{} requests were sent", simulation.sent);
+        assert!(simulation.is_saturated());
+    }
 }

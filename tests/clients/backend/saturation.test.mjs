@@ -96,6 +96,73 @@ test(
   }),
 );
 
+for (const [kind, event] of [
+  ["check", "join"],
+  ["forward", "search"],
+]) {
+  test(
+    `slow requests to backend.${kind} hold back no quick one, not even of the same user`,
+    withBackend({ nodes: 1, settings: { "hook.timeout": "1s" } }, async ({ cluster, backend }) => {
+      const [node] = cluster.nodes;
+      const clients = await Promise.all(range(20).map((n) => Client.ready(node.url, { user: `user${n}` })));
+      const roomOf = ({ room, args }) => room ?? args[0].room;
+      backend[kind] = (request) => (roomOf(request).startsWith("slow") ? sleep(1500).then(() => ALLOW) : ALLOW);
+      const quickRooms = [];
+      await Promise.all(
+        clients.map(async (client, index) => {
+          for (const round of range(6)) {
+            // Each is a new request, so that none counts as a retry.
+            await client.request(event, { room: `slow-${round}` });
+            if (index % 6 !== round) continue;
+            quickRooms.push(`quick-${index}`);
+            await client.request(event, { room: `quick-${index}` });
+          }
+        }),
+      );
+      const received = backend.requests.filter(({ type }) => type === kind).map(roomOf);
+      assert.deepEqual(received.filter((room) => room.startsWith("quick")).sort(), quickRooms.sort());
+      assert.doesNotMatch(node.log(), /saturated/);
+    }),
+  );
+}
+
+test(
+  "retries of requests that have timed out leave slots for other requests",
+  withBackend({ nodes: 1, settings: { "hook.timeout": "1s" } }, async ({ cluster, backend }) => {
+    const [node] = cluster.nodes;
+    const clients = await Promise.all(range(20).map((n) => Client.ready(node.url, { user: `user${n}` })));
+    const ada = await Client.ready(node.url, { user: "ada" });
+    backend.forward = ({ args }) => (args[0] === "slow" ? never() : ALLOW);
+    const count = (query) => backend.requests.filter(({ args }) => args?.[0] === query).length;
+    const searchAll = () => Promise.all(clients.map((client) => client.request("search", "slow")));
+    await searchAll();
+    await ada.request("search", "quick");
+    await searchAll();
+    await Promise.all([searchAll(), ada.request("search", "quick")]);
+    assert.equal(count("quick"), 2);
+    assert.ok(count("slow") < 2 * clients.length, `${count("slow")} requests`);
+  }),
+);
+
+test(
+  "slow logins beside quick ones are not taken for a saturated hook",
+  withHook({ nodes: 1, settings: { "hook.timeout": "1s" } }, async ({ cluster, hook }) => {
+    const [node] = cluster.nodes;
+    const isSlow = ({ auth }) => auth.name.startsWith("slow");
+    hook.answer = (request) => (isSlow(request) ? sleep(1500).then(() => admit(request)) : admit(request));
+    const logInQuickly = () => Client.ready(node.url, { auth: { name: "ada" } }).then((client) => client.close());
+    for (const n of range(40)) {
+      await logInQuickly();
+      logIn(node, `slow${n}`);
+    }
+    await eventually("a slow login is retried", async () => {
+      await logInQuickly();
+      return hook.questions.filter(isSlow).length > 40;
+    });
+    assert.doesNotMatch(node.log(), /saturated/);
+  }),
+);
+
 test(
   "slow forwarded events do not take the slots of checks",
   withBackend({ nodes: 1, settings: { "hook.timeout": "5m" } }, async ({ cluster, backend }) => {
