@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `endpoint` | posts JSON with a timeout and a concurrency limit, also for `auth = "hook"` |
 //! | `concurrency_limit` | adapts that limit to the backend, and decides when a request has timed out |
-//! | `timed_out_requests` | recognises the retries of requests that have timed out |
+//! | `suspects` | remembers whose last request has timed out |
 //! | `failure_streak` | tracks consecutive failures, for the node's status |
 //! | `signature` | signs requests as Standard Webhooks specifies |
 //! | `header_file` | adds extra headers, such as `Authorization` |
@@ -21,4 +21,4 @@ pub(crate) mod failure_streak;
 pub(crate) mod header_file;
 pub(crate) mod response;
 pub(crate) mod signature;
-pub(crate) mod timed_out_requests;
+pub(crate) mod suspects;

@@ -38,6 +38,7 @@ use crate::{
         endpoint::{Endpoint, JsonRequest, PostResult, RequestFailure, is_unreachable_status},
         failure_streak::FailureStreak,
         response::{is_app_refusal, parse_object, refusal_message},
+        suspects::SenderKey,
     },
     config::{Config, backend_urls, comparison::fingerprint},
     json::RawJsonObject,
@@ -348,10 +349,12 @@ impl AuthHookClient {
         sent_at: &mut Instant,
     ) -> Option<PostResult> {
         let body = body.to_string();
+        // The user is not known yet, but a client sends the same data in each attempt.
+        let sender = SenderKey::of(&body);
         let slot = tokio::select! {
             biased;
             () = abandoned => return None,
-            slot = self.endpoint.acquire_slot(address, &body, HOOK_SLOT_WAIT_MAX) => slot,
+            slot = self.endpoint.acquire_slot(address, sender, HOOK_SLOT_WAIT_MAX) => slot,
         };
         let slot = match slot {
             Ok(slot) => slot,

@@ -12,8 +12,8 @@
 //! backend completes for this node in half a timeout, and grows again with timely responses. Each node sees the queue
 //! that all of them cause, so they need no coordination.
 //!
-//! **Retries** of requests that have timed out may take at most half of the slots, and fewer if few responses are
-//! timely (a *retry budget*). Slow requests that are sent again and again therefore never take all slots.
+//! **Suspects** are senders whose last request took longer than the timeout. They share at most half of the slots, and
+//! fewer if few responses are timely. Users who keep sending slow requests therefore never take all slots.
 //!
 //! **The timeout** of a request restarts on *progress*, which is a response to a request that was ahead of it. The
 //! logins that overran the backend before the limit fell are therefore finished, instead of being sent again. Events
@@ -64,16 +64,16 @@ pub struct Concurrency {
 pub struct RequestId(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Attempt {
-    First,
-    /// The same request has recently taken longer than the timeout.
-    Retry,
+pub enum SenderClass {
+    Regular,
+    /// The sender's last request took longer than the timeout.
+    Suspect,
 }
 
 pub struct SlotCounts {
     pub total: usize,
-    /// How many of them retries may take.
-    pub retries: usize,
+    /// How many of them suspects may take.
+    pub suspects: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub enum RequestState {
 }
 
 struct Request {
-    attempt: Attempt,
+    class: SenderClass,
     sent_at: Instant,
     /// The number of responses to other requests since this one was sent.
     later_responses: u32,
@@ -142,12 +142,11 @@ impl ConcurrencyLimit {
 
     /// How many requests may be in flight now.
     pub fn slots(&self, now: Instant) -> SlotCounts {
-        let retry_budget = 1 + self.timely_responses(now) / 2;
-        let mut slots = SlotCounts { total: self.total_slots(), retries: retry_budget.min(self.window().div_ceil(2)) };
+        let mut slots = SlotCounts { total: self.total_slots(), suspects: self.suspect_slots(now) };
         let needs_probe = self.in_flight.values().all(|request| request.time_without_progress(now) >= self.timeout);
         if needs_probe {
             slots.total = slots.total.max(self.in_flight.len() + 1);
-            slots.retries = slots.retries.max(self.retries_in_flight() + 1);
+            slots.suspects = slots.suspects.max(self.suspect_requests().count() + 1);
         }
         slots
     }
@@ -156,17 +155,27 @@ impl ConcurrencyLimit {
         if self.sends_only_probes { 1 } else { (self.limit as usize).min(self.initial + self.proven) }
     }
 
-    /// Half of the window remains for first attempts, even if it has shrunk while retries were in flight.
+    /// Half of the window remains for regular senders, even if it has shrunk while suspects' requests were in flight.
     fn total_slots(&self) -> usize {
-        self.window() + self.retries_in_flight().saturating_sub(self.window() / 2)
+        self.window() + self.suspect_requests().count().saturating_sub(self.window() / 2)
     }
 
-    fn retries_in_flight(&self) -> usize {
-        self.in_flight.values().filter(|request| request.attempt == Attempt::Retry).count()
+    /// The quota is what the backend completes in time in half a timeout. Overtaken requests do not count towards it.
+    fn suspect_slots(&self, now: Instant) -> usize {
+        let overtaken = self.suspect_requests().filter(|request| request.is_overtaken).count();
+        (1 + self.timely_responses(now) / 2 + overtaken).min(self.window().div_ceil(2))
+    }
+
+    fn suspect_requests(&self) -> impl Iterator<Item = &Request> {
+        self.in_flight.values().filter(|request| request.class == SenderClass::Suspect)
     }
 
     fn is_full(&self) -> bool {
         self.in_flight.len() >= self.total_slots()
+    }
+
+    fn assumes_queue(&self) -> bool {
+        self.is_full() || self.is_reduced()
     }
 
     /// The number of timely responses within the last timeout.
@@ -175,8 +184,11 @@ impl ConcurrencyLimit {
         recent.filter(|response| response.is_timely).count()
     }
 
-    /// The age of the oldest request that is still awaited after its first timeout, or zero.
+    /// The age of the oldest request that is still awaited in the backend's queue after its first timeout, or zero.
     pub fn overdue_age(&self, now: Instant) -> Duration {
+        if !self.assumes_queue() {
+            return Duration::ZERO;
+        }
         let oldest = self.in_flight.values().find(|request| request.state == RequestState::Awaited);
         oldest.map(|request| now - request.sent_at).filter(|age| *age >= self.timeout).unwrap_or_default()
     }
@@ -196,7 +208,7 @@ impl ConcurrencyLimit {
             && self.in_flight.values().next().is_some_and(|oldest| oldest.state != RequestState::Awaited)
     }
 
-    pub fn begin(&mut self, attempt: Attempt, now: Instant) -> RequestId {
+    pub fn begin(&mut self, class: SenderClass, now: Instant) -> RequestId {
         let has_been_idle = self.in_flight.is_empty()
             && self.last_request_ended_at.is_some_and(|at| now - at >= self.timeout * IDLE_TIMEOUTS);
         if has_been_idle {
@@ -206,7 +218,7 @@ impl ConcurrencyLimit {
         let id = RequestId(self.next_id);
         self.next_id += 1;
         let request = Request {
-            attempt,
+            class,
             sent_at: now,
             later_responses: 0,
             first_progress_at: None,
@@ -234,7 +246,7 @@ impl ConcurrencyLimit {
     /// How many timeouts a request may go without progress. In a queue, other nodes' requests may be ahead of it, and
     /// this node does not see their responses.
     fn timeouts_allowed(&self, id: RequestId, now: Instant) -> u32 {
-        if !self.is_full() && !self.is_reduced() {
+        if !self.assumes_queue() {
             return 1;
         }
         if self.last_response_at().is_some_and(|at| now - at < self.timeout * QUEUED_TIMEOUTS) {

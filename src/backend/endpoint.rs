@@ -20,9 +20,9 @@ use tokio::{
 };
 
 use super::{
-    concurrency_limit::{Attempt, Concurrency, ConcurrencyLimit, RequestState},
+    concurrency_limit::{Concurrency, ConcurrencyLimit, RequestState, SenderClass},
     header_file::HeaderFile,
-    timed_out_requests::{RequestKey, TimedOutRequests},
+    suspects::{SenderKey, Suspects},
 };
 use crate::{
     config::backend_urls::parse_url_setting,
@@ -53,19 +53,19 @@ struct Slots {
     /// The setting that holds the URL.
     setting: &'static str,
     quota: AddressQuota,
-    /// A retry needs a permit from this quota before it waits for a slot.
-    retry_quota: AddressQuota,
+    /// A suspect needs a permit from this quota before it waits for a slot.
+    suspect_quota: AddressQuota,
     limit: Mutex<ConcurrencyLimit>,
-    timed_out: Mutex<TimedOutRequests>,
+    suspects: Mutex<Suspects>,
     log_throttle: LogThrottle,
 }
 
 /// The permission to send one request.
 pub struct Slot {
-    key: RequestKey,
-    attempt: Attempt,
+    sender: SenderKey,
+    class: SenderClass,
     _permit: QuotaPermit,
-    _retry_permit: Option<QuotaPermit>,
+    _suspect_permit: Option<QuotaPermit>,
 }
 
 pub struct JsonRequest {
@@ -112,9 +112,9 @@ impl Endpoint {
         let slots = Slots {
             setting,
             quota: new_quota(concurrency.initial),
-            retry_quota: new_quota(1),
+            suspect_quota: new_quota(1),
             limit: Mutex::new(ConcurrencyLimit::new(concurrency, timeout)),
-            timed_out: Mutex::default(),
+            suspects: Mutex::default(),
             log_throttle: LogThrottle::new(RECENT_WINDOW),
         };
         Ok(Self {
@@ -158,9 +158,14 @@ impl Endpoint {
         }
     }
 
-    /// Waits for a slot for this client's request: for `wait_max` while the backend responds, otherwise for one timeout.
+    /// Waits for a slot for this client: for `wait_max` while the backend responds, otherwise for one timeout.
     /// The wait does not shorten the request's own timeout, or under overload all requests would fail.
-    pub async fn acquire_slot(&self, address: IpAddr, body: &str, wait_max: Duration) -> Result<Slot, RequestFailure> {
+    pub async fn acquire_slot(
+        &self,
+        address: IpAddr,
+        sender: SenderKey,
+        wait_max: Duration,
+    ) -> Result<Slot, RequestFailure> {
         let stalled = async {
             sleep(self.timeout).await;
             while !self.slots.limit.lock().is_stalled(Instant::now()) {
@@ -169,7 +174,7 @@ impl Endpoint {
         };
         tokio::select! {
             biased;
-            slot = self.slots.acquire(address, RequestKey::of(body)) => Ok(slot),
+            slot = self.slots.acquire(address, sender) => Ok(slot),
             () = stalled => Err(RequestFailure::Timeout(self.timeout)),
             () = sleep(wait_max) => Err(RequestFailure::Busy("this node")),
         }
@@ -215,13 +220,13 @@ impl Endpoint {
 }
 
 impl Slots {
-    async fn acquire(&self, address: IpAddr, key: RequestKey) -> Slot {
-        let attempt = self.timed_out.lock().record_attempt(key, Instant::now());
-        let retry_permit = match attempt {
-            Attempt::First => None,
-            Attempt::Retry => Some(self.retry_quota.acquire(address).await),
+    async fn acquire(&self, address: IpAddr, sender: SenderKey) -> Slot {
+        let class = self.suspects.lock().record_attempt(sender, Instant::now());
+        let suspect_permit = match class {
+            SenderClass::Regular => None,
+            SenderClass::Suspect => Some(self.suspect_quota.acquire(address).await),
         };
-        Slot { key, attempt, _permit: self.quota.acquire(address).await, _retry_permit: retry_permit }
+        Slot { sender, class, _permit: self.quota.acquire(address).await, _suspect_permit: suspect_permit }
     }
 
     /// Holds the slot until the request is answered or lost. Drops `result_tx` when the request times out.
@@ -232,7 +237,7 @@ impl Slots {
         timeout: Duration,
         result_tx: oneshot::Sender<PostResult>,
     ) {
-        let id = self.update(|limit, now| limit.begin(slot.attempt, now));
+        let id = self.update(|limit, now| limit.begin(slot.class, now));
         let sent_at = Instant::now();
         let mut result_tx = Some(result_tx);
         let mut response = pin!(response);
@@ -241,7 +246,7 @@ impl Slots {
             if let Ok(result) = tokio::time::timeout(until_check, &mut response).await {
                 break result;
             }
-            self.timed_out.lock().insert(slot.key, Instant::now());
+            self.suspects.lock().insert(slot.sender, Instant::now());
             match self.update(|limit, now| limit.check(id, now)) {
                 RequestState::Awaited => {}
                 RequestState::TimedOut => result_tx = None,
@@ -250,7 +255,7 @@ impl Slots {
             until_check = timeout / CHECKS_PER_TIMEOUT;
         };
         if sent_at.elapsed() < timeout {
-            self.timed_out.lock().remove(slot.key);
+            self.suspects.lock().remove(slot.sender);
         }
 
         if result.as_ref().is_ok_and(|response| !is_unreachable_status(response.status())) {
@@ -277,7 +282,7 @@ impl Slots {
         let result = change(&mut limit, now);
         let slots = limit.slots(now);
         self.quota.resize(slots.total);
-        self.retry_quota.resize(slots.retries);
+        self.suspect_quota.resize(slots.suspects);
         result
     }
 

@@ -15,6 +15,7 @@ use super::{
     endpoint::{Endpoint, JsonRequest, RequestFailure},
     failure_streak::FailureStreak,
     signature::RequestSigner,
+    suspects::SenderKey,
 };
 use crate::{
     client::pending_work_tracker::JobTracker,
@@ -49,6 +50,7 @@ pub struct EventHooks {
 pub struct EventSender<'a> {
     pub is_check: bool,
     pub address: IpAddr,
+    pub key: SenderKey,
     pub user_slots: &'a Semaphore,
 }
 
@@ -139,7 +141,7 @@ impl EventHooks {
             timeout(self.timeout(), sender.user_slots.acquire()).await.map_err(|_| RequestFailure::Busy("one user"))?;
         let slot = tokio::select! {
             biased;
-            slot = endpoint.acquire_slot(sender.address, &request.body, self.timeout()) => slot?,
+            slot = endpoint.acquire_slot(sender.address, sender.key, self.timeout()) => slot?,
             () = self.wait_for_cutoff() => return Err(too_late()),
         };
         let _in_flight = self.in_flight.begin();

@@ -23,7 +23,7 @@ struct Node {
 #[derive(Clone, Copy)]
 struct Client {
     arrival: u64,
-    attempt: Attempt,
+    class: SenderClass,
     /// If set, the backend takes this long for the request, without a thread.
     own_latency: Option<u64>,
 }
@@ -39,7 +39,7 @@ impl Client {
     }
 
     fn retrying(self, now: u64) -> Self {
-        Self { arrival: now + RECONNECT_DELAY, attempt: Attempt::Retry, ..self }
+        Self { arrival: now + RECONNECT_DELAY, class: SenderClass::Suspect, ..self }
     }
 }
 
@@ -123,13 +123,13 @@ impl Simulation {
     fn add_wave(&mut self, clients: usize) {
         for n in 0..clients {
             let arrival = self.now + self.random_below(300);
-            self.nodes[n % NODES].clients.push(Client { arrival, attempt: Attempt::First, own_latency: None });
+            self.nodes[n % NODES].clients.push(Client { arrival, class: SenderClass::Regular, own_latency: None });
         }
     }
 
     /// Adds a client to the first node, whose request takes `latency` whatever else the backend does.
     fn add_client(&mut self, delay: u64, latency: u64) {
-        let client = Client { arrival: self.now + delay, attempt: Attempt::First, own_latency: Some(latency) };
+        let client = Client { arrival: self.now + delay, class: SenderClass::Regular, own_latency: Some(latency) };
         self.nodes[0].clients.push(client);
     }
 
@@ -242,15 +242,16 @@ impl Simulation {
             if requests.len() >= slots.total {
                 return;
             }
-            let may_retry = limit.retries_in_flight() < slots.retries;
-            let may_send =
-                |client: Client| client.arrival <= self.now && (client.attempt == Attempt::First || may_retry);
+            let admits_suspects = limit.suspect_requests().count() < slots.suspects;
+            let may_send = |client: Client| {
+                client.arrival <= self.now && (client.class == SenderClass::Regular || admits_suspects)
+            };
             let waiting = (0..clients.len()).filter(|n| may_send(clients[*n]));
             let arrival = |n: &usize| clients[*n].arrival;
             let next = if self.has_deadline { waiting.min_by_key(arrival) } else { waiting.max_by_key(arrival) };
             let Some(next) = next else { return };
             let client = clients.swap_remove(next);
-            let id = limit.begin(client.attempt, now);
+            let id = limit.begin(client.class, now);
             requests.insert(id, Some(client));
             self.sent += 1;
             if client.is_quick() {
@@ -466,16 +467,46 @@ fn slow_requests_delay_no_quick_ones() {
 }
 
 #[test]
-fn retries_of_more_slow_requests_than_there_are_slots_delay_no_quick_ones() {
+fn more_slow_senders_than_there_are_slots_delay_no_quick_request() {
     for (seed, slow_latency) in (0..).zip(SLOW_LATENCIES) {
         let mut simulation = Simulation::new(seed, UNLIMITED, 0..0);
         let mut wait = 0;
         for _ in 0..10 {
             wait = wait.max(simulation.run_with_quick_clients(2 * TIMEOUT, 330, 10));
-            simulation.add_slow_clients(MAX / 2, slow_latency);
+            simulation.add_slow_clients(MAX / 4, slow_latency);
         }
         assert!(wait <= STEP, "{slow_latency} ms: waited {wait} ms");
         assert!(!simulation.is_saturated(), "{slow_latency} ms");
+    }
+}
+
+#[test]
+fn suspect_gets_a_slot_for_a_quick_request() {
+    for (seed, slow_latency) in (0..).zip(SLOW_LATENCIES) {
+        let mut simulation = Simulation::new(seed, UNLIMITED, 0..0);
+        simulation.has_deadline = true;
+        simulation.add_slow_clients(MAX / 4, slow_latency);
+        simulation.run_with_quick_clients(30_000, 330, 10);
+        for _ in 0..20 {
+            let suspect = Client { arrival: simulation.now, class: SenderClass::Suspect, own_latency: Some(10) };
+            simulation.nodes[0].clients.push(suspect);
+            let wait = simulation.run_with_quick_clients(1000, 330, 10);
+            assert!(wait <= STEP, "{slow_latency} ms: waited {wait} ms");
+        }
+    }
+}
+
+#[test]
+fn wave_of_suspects_ends() {
+    for (threads, service_time) in [(3, 100), (1, 100), (3, 1000)] {
+        let mut simulation = Simulation::new(0, threads, service_time..service_time);
+        simulation.has_deadline = true;
+        simulation.add_wave(300);
+        for client in simulation.nodes.iter_mut().flat_map(|node| &mut node.clients) {
+            client.class = SenderClass::Suspect;
+        }
+        simulation.finish();
+        assert!(simulation.sent < 2 * 300, "{threads} × {service_time} ms: {} requests", simulation.sent);
     }
 }
 

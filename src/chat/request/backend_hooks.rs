@@ -31,6 +31,7 @@ use crate::{
         endpoint::{JsonRequest, RequestFailure},
         event_hooks::{EventHooks, EventSender},
         response::{self, BackendRefusal, ParsedResponse},
+        suspects::SenderKey,
     },
     chat::{
         Chat,
@@ -289,6 +290,7 @@ impl EventWorker {
         let sender = EventSender {
             is_check,
             address: self.hook_state.client_address,
+            key: SenderKey::of(&self.seat.user),
             user_slots: &self.budget.backend_requests,
         };
         let response = hooks.post(&id, sender, request, || self.chat.cluster_time()).await;

@@ -111,7 +111,6 @@ for (const [kind, event] of [
       await Promise.all(
         clients.map(async (client, index) => {
           for (const round of range(6)) {
-            // Each is a new request, so that none counts as a retry.
             await client.request(event, { room: `slow-${round}` });
             if (index % 6 !== round) continue;
             quickRooms.push(`quick-${index}`);
@@ -127,18 +126,18 @@ for (const [kind, event] of [
 }
 
 test(
-  "retries of requests that have timed out leave slots for other requests",
+  "users whose requests have timed out leave slots for other users",
   withBackend({ nodes: 1, settings: { "hook.timeout": "1s" } }, async ({ cluster, backend }) => {
     const [node] = cluster.nodes;
     const clients = await Promise.all(range(20).map((n) => Client.ready(node.url, { user: `user${n}` })));
     const ada = await Client.ready(node.url, { user: "ada" });
-    backend.forward = ({ args }) => (args[0] === "slow" ? never() : ALLOW);
-    const count = (query) => backend.requests.filter(({ args }) => args?.[0] === query).length;
-    const searchAll = () => Promise.all(clients.map((client) => client.request("search", "slow")));
-    await searchAll();
+    backend.forward = ({ args }) => (args[0].startsWith("slow") ? never() : ALLOW);
+    const count = (query) => backend.requests.filter(({ args }) => args?.[0].startsWith(query)).length;
+    const searchAll = (page) => Promise.all(clients.map((client) => client.request("search", `slow ${page}`)));
+    await searchAll(1);
     await ada.request("search", "quick");
-    await searchAll();
-    await Promise.all([searchAll(), ada.request("search", "quick")]);
+    await searchAll(2);
+    await Promise.all([searchAll(3), ada.request("search", "quick")]);
     assert.equal(count("quick"), 2);
     assert.ok(count("slow") < 2 * clients.length, `${count("slow")} requests`);
   }),
