@@ -2,6 +2,7 @@
 
 mod access_control;
 mod change_tasks;
+mod connection;
 mod connection_limit;
 mod dot_name_rewrite;
 pub mod listener;

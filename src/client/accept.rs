@@ -20,7 +20,7 @@ pub mod client_path;
 mod connection_setup;
 pub mod health_and_admission;
 mod http_connection;
-mod idle_connections;
+pub(crate) mod idle_connections;
 pub(crate) mod inherited_connections;
 pub mod listener;
 pub(crate) mod load_shedding;

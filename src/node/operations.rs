@@ -11,7 +11,7 @@ use crate::client::pending_work_tracker::JobTracker;
 #[derive(Default)]
 pub struct Operations {
     running: Mutex<Vec<Weak<Operation>>>,
-    /// A stop would leave these half done, so a shutdown and an upgrade in place wait for them.
+    /// A stop would leave these half done, so a shutdown waits for them.
     pub deletions: JobTracker,
 }
 

@@ -30,18 +30,14 @@ pub struct NodeListeners {
 }
 
 impl NodeListeners {
-    /// Opens the configured ports. `client` is the client port if that is already open.
+    /// Opens the configured ports. `client` and `admin` are those ports if they are already open.
     ///
     /// # Errors
     /// If one of them cannot be opened.
-    pub fn open(config: &Config, client: Option<TcpListener>) -> Result<Self> {
-        let client = match client {
-            Some(already_open) => already_open,
-            None => bind_configured_port("client", config.client)?,
-        };
+    pub fn open(config: &Config, client: Option<TcpListener>, admin: Option<TcpListener>) -> Result<Self> {
         Ok(Self {
-            client,
-            admin: bind_configured_port("admin", config.admin)?,
+            client: client.map_or_else(|| bind_configured_port("client", config.client), Ok)?,
+            admin: admin.map_or_else(|| bind_configured_port("admin", config.admin), Ok)?,
             peer: bind_configured_port("peer", config.peer)?,
         })
     }

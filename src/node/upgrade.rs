@@ -17,12 +17,14 @@
 //!   count as played, so the successor plays it again.
 //! - Afterwards, every client can do exactly what it could do after a restart (`config::open_connections`).
 //! - A client that cannot be paused in time is disconnected, and recovers as after any restart.
-//! - The predecessor either finishes the application's handlers and requests, or refuses the upgrade.
+//! - The predecessor either finishes the application's handlers and requests and the [admin requests](admin_port), or
+//!   refuses the upgrade.
 //!
 //! Clients in namespaces with application handlers are kept only if the application opts in. WebSockets whose TLS
 //! terminates at this node are closed as in a drain, because their keys are lost with the process. Proxied WebSockets
 //! and polling sessions are closed too if any node runs a version that cannot keep them.
 
+pub(crate) mod admin_port;
 pub(crate) mod app;
 mod changed_settings;
 mod client_resumer;
@@ -47,6 +49,7 @@ pub(crate) use {predecessor::await_upgrade_and_pause, preflight::plan_deploy, su
 
 use std::{fmt, net::SocketAddr};
 
+use admin_port::AdminPortControl;
 use moim_raft::{Store, command::Position};
 use presence::OnlineUsers;
 use program_check_and_exec::UpgradableProgram;
@@ -93,6 +96,7 @@ pub struct InPlaceUpgradeState {
     accept_switch: watch::Sender<bool>,
     /// Accepted connections whose first request has no response yet.
     new_connections: TaskTracker,
+    pub(crate) admin_port: AdminPortControl,
     /// Tells the player to stop after playing this position.
     player_stop_request: watch::Sender<Option<Position>>,
     player_stopped_at: watch::Sender<Option<Position>>,
@@ -135,6 +139,7 @@ impl InPlaceUpgradeState {
             request_sender: sender.into(),
             accept_switch: watch::Sender::new(accepts),
             new_connections: TaskTracker::new(),
+            admin_port: AdminPortControl::new(),
             player_stop_request: watch::Sender::default(),
             player_stopped_at: watch::Sender::default(),
             is_successor: !accepts,

@@ -157,7 +157,8 @@ impl Builder {
             upgrade.print_capabilities_if_asked(&config, &defaults)?;
             let os_chooses_client_port = config.client.port() == 0;
             let client = if os_chooses_client_port { Some(open_port("client", config.client)?) } else { None };
-            let admin = open_port("admin", config.admin)?;
+            let inherited = upgrade.inheritance.as_ref().and_then(|state| state.admin_listener_at(config.admin));
+            let admin = inherited.map_or_else(|| open_port("admin", config.admin), Ok)?;
             let peer = open_port("peer", config.peer)?;
             Ok(SettingsAndPorts { loaded, client, admin, peer })
         };

@@ -106,9 +106,9 @@ pub async fn run_with_explicit_defaults(
         Some(InPlaceUpgradeContext { program, legacy: inheritance }) => (Some(program), inheritance),
         None => (None, None),
     };
-    let inherited_listener =
-        from_predecessor.as_ref().and_then(|inheritance| inheritance.client_listener_at(config.client));
-    let ports = NodeListeners::open(&config, inherited_listener)?;
+    let client = from_predecessor.as_ref().and_then(|inheritance| inheritance.client_listener_at(config.client));
+    let admin = from_predecessor.as_ref().and_then(|inheritance| inheritance.admin_listener_at(config.admin));
+    let ports = NodeListeners::open(&config, client, admin)?;
     let launcher = NodeLauncher { config, defaults, handlers, loaded, ports, app: None, program, from_predecessor };
     launcher.run(shutdown.boxed(), hurry.boxed()).await
 }

@@ -75,6 +75,11 @@ impl Route {
         self.method == Method::POST && self.path == "/v1/rooms/{room}/data"
     }
 
+    /// True if an upgrade in place cannot wait for the response: an event stream, or the upgrade's own request.
+    pub(in crate::admin) fn lasts_until_upgrade(&self) -> bool {
+        matches!(self.path, "/v1/events" | "/v1/nodes/{name}/upgrade")
+    }
+
     pub(in crate::admin) fn handler(&self) -> HandlerWithSchemas {
         (self.handler)()
     }

@@ -16,9 +16,7 @@ impl FromRequestParts<Arc<Node>> for LongRunning {
 
     async fn from_request_parts(parts: &mut Parts, node: &Arc<Node>) -> Result<Self, AdminFailure> {
         if node.sessions.told_to_stop.is_cancelled() {
-            return Err(AdminFailure::not_executed(
-                "this node is stopping; send the request to another node, or try again later",
-            ));
+            return Err(AdminFailure::node_stopping());
         }
         let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
         Ok(Self(node.operations.begin(format!("{} {target}", parts.method))))

@@ -15,8 +15,9 @@ use moim_raft::{
 };
 use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::sleep;
 
-use super::{empty_values::normalize_empty_values, request_response::AdminFailure};
+use super::{empty_values::normalize_empty_values, request_response::AdminFailure, streaming_body::BODY_TIMEOUT};
 use crate::{chat::external::commit_change::ExternalChangeError, node::Node};
 
 pub trait BodyWithExample: DeserializeOwned + JsonSchema + 'static {
@@ -32,7 +33,12 @@ impl<T: BodyWithExample> FromRequest<Arc<Node>> for JsonBody<T> {
     type Rejection = AdminFailure;
 
     async fn from_request(request: Request, node: &Arc<Node>) -> Result<Self, AdminFailure> {
-        let body = Bytes::from_request(request, node).await;
+        let body = tokio::select! {
+            biased;
+            body = Bytes::from_request(request, node) => body,
+            () = node.sessions.stopping.cancelled() => return Err(AdminFailure::node_stopping()),
+            () = sleep(BODY_TIMEOUT) => return Err(AdminFailure::not_executed("the request's body did not arrive")),
+        };
         let body = body.map_err(|e| AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", e.body_text()))?;
         let invalid_body =
             |why: String| AdminFailure::bad_request(format!("expected a body such as {}: {why}", T::EXAMPLE));

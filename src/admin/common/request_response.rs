@@ -70,15 +70,23 @@ impl AdminFailure {
     pub fn no_leader() -> Self {
         Self::not_executed("there is no leader with a quorum now: start the nodes that are down, then try again")
     }
-}
 
-impl IntoResponse for AdminFailure {
-    fn into_response(self) -> Response {
+    pub fn node_stopping() -> Self {
+        Self::not_executed("this node is stopping; send the request to another node, or try again later")
+    }
+
+    pub fn to_json(&self) -> serde_json::Value {
         let mut body = serde_json::json!({ "error": { "code": self.code, "message": self.message } });
         if self.is_unexecuted {
             body["error"]["executed"] = false.into();
         }
-        let mut response = (self.status, Json(body)).into_response();
+        body
+    }
+}
+
+impl IntoResponse for AdminFailure {
+    fn into_response(self) -> Response {
+        let mut response = (self.status, Json(self.to_json())).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }

@@ -11,8 +11,9 @@ use tokio::{runtime::Handle, sync::mpsc, time::timeout};
 
 const BODY_CHUNK_BYTES: usize = 256 << 10;
 const QUEUED_BODY_CHUNKS_MAX: usize = 4;
-/// The response is aborted if the caller reads nothing for this long.
-const BODY_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a caller has to send a request's body, or to read a chunk of a response. A caller that has vanished would
+/// otherwise block every upgrade in place.
+pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a body that `write` produces on a blocking thread, which waits while the caller reads slowly. `what` names
 /// the response in the log if it is aborted.
@@ -41,7 +42,7 @@ pub struct BodyChunkWriter {
 impl Write for BodyChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let send = self.chunks.send(Ok(Bytes::copy_from_slice(bytes)));
-        match self.runtime.block_on(timeout(BODY_WRITE_TIMEOUT, send)) {
+        match self.runtime.block_on(timeout(BODY_TIMEOUT, send)) {
             Ok(Ok(())) => Ok(bytes.len()),
             Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the caller is gone")),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the caller has stopped reading")),

@@ -14,9 +14,10 @@ use axum::{
 };
 use http::{HeaderMap, Method, StatusCode, header};
 
-use super::{change_tasks::ChangeTasks, loopback_guard};
+use super::{change_tasks::ChangeTasks, connection::UpgradeHold, loopback_guard};
 use crate::{
     admin::{
+        api_description::route::Route,
         common::{caller::AdminCaller, mutation_helpers::AuditDetail, request_response::AdminFailure},
         monitoring::dashboard_page_and_cors,
         routes,
@@ -32,6 +33,12 @@ pub async fn authorize_admin_request(
 ) -> Response {
     let route_path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let required_role = routes::required_role(request.method(), route_path);
+    let upgrade_hold = request.extensions().get::<UpgradeHold>().cloned();
+    if let Some(hold) = &upgrade_hold
+        && routes::find_admin_route(request.method(), route_path).is_some_and(Route::lasts_until_upgrade)
+    {
+        hold.release();
+    }
     let dashboard_origin = dashboard_page_and_cors::cluster_page_origin(&node, request.headers());
     let caller = match identify_admin_caller(&node, &request, dashboard_origin.is_some()) {
         Ok(caller) => caller,
@@ -54,6 +61,8 @@ pub async fn authorize_admin_request(
     }
     request.extensions_mut().insert(caller.clone());
     let respond = async move {
+        // A change outlasts its connection, and an upgrade in place must still wait for it.
+        let _upgrade_hold = upgrade_hold;
         match role_check {
             Ok(()) => next.run(request).await,
             Err(refused) => refused.into_response(),

@@ -31,7 +31,7 @@ struct AdminConnectionEntry {
 pub struct AdminConnectionGuard {
     connections: AdminConnections,
     id: u64,
-    /// Cancelled on eviction. The connection must then close as soon as its current response is sent.
+    /// Cancelled on eviction. The connection must then close after its next response, or once it is idle.
     pub evicted: CancellationToken,
 }
 
@@ -64,6 +64,12 @@ impl AdminConnectionTable {
 }
 
 impl AdminConnectionGuard {
+    /// A number that changes with each request.
+    pub fn last_active(&self) -> Option<u64> {
+        let table = self.connections.0.lock();
+        table.open.iter().find(|connection| connection.id == self.id).map(|connection| connection.last_active)
+    }
+
     pub fn record_request(&self) {
         let mut table = self.connections.0.lock();
         let now = table.next_activity_sequence();

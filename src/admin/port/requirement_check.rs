@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Until the process is this old, a request waits for its requirement, because most starts take only a moment. This is
-/// shorter than the CLI's timeout.
+/// shorter than the CLI's timeout. After an upgrade in place, a request also waits until the clients are resumed.
 const STARTUP_GRACE: Duration = Duration::from_secs(2);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -32,7 +32,8 @@ pub async fn enforce_requirement(
 ) -> Result<Response, AdminFailure> {
     if let Some(route) = routes::find_admin_route(request.method(), path.as_str()) {
         while let Err(unmet) = current_requirement(route, &node).check(&node) {
-            if node.started_at.elapsed() >= STARTUP_GRACE {
+            let is_starting = node.started_at.elapsed() < STARTUP_GRACE || node.upgrade.is_resuming_clients();
+            if !is_starting || node.sessions.stopping.is_cancelled() {
                 return Err(unmet);
             }
             sleep(STARTUP_POLL_INTERVAL).await;

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A connection that has been idle for less than this is not evicted, because its next request may be on the way.
-const EVICTION_IDLE_TIME_MIN: Duration = Duration::from_secs(1);
+pub(crate) const EVICTION_IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// All idle connections. Cheap to clone.
 #[derive(Clone, Default)]

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
 use super::{
+    admin_port::AdminSockets,
     changed_settings::{ChangedSettings, FormerSettings, was_written_since_process_start},
     inherited_streams::{InheritedPipes, InheritedStream},
     program_check_and_exec::UpgradableProgram,
@@ -37,6 +38,7 @@ pub(super) struct Inheritance {
     listener: Option<TcpListener>,
     /// Connections that were waiting on the listener when it was closed.
     accepted: Vec<std::net::TcpStream>,
+    pub admin: AdminSockets,
     /// The clients' open, paused connections, in the same order as in the record.
     pub sockets: Vec<InheritedStream>,
     pub proxied: InheritedProxyState,
@@ -51,7 +53,8 @@ impl InheritedState {
     /// # Errors
     /// If the descriptor is not a record, or the record has another format.
     pub fn open(fd: RawFd) -> io::Result<Self> {
-        let record = UpgradeRecord::read(fd)?;
+        let mut record = UpgradeRecord::read(fd)?;
+        let admin = AdminSockets::adopt(std::mem::take(&mut record.admin))?;
         let listener = record.listener.map(adopt_inherited_socket).transpose()?.map(Into::into);
         let mut pipes = InheritedPipes::default();
         let proxied = InheritedProxyState::adopt(&record.relayed, &mut pipes)?;
@@ -62,8 +65,16 @@ impl InheritedState {
             Some(Err(_)) => FormerSettings::Unknown,
             None => FormerSettings::Same, // `note_settings_file` may correct this.
         };
-        let inheritance =
-            Inheritance { record, listener, accepted: Vec::new(), sockets, proxied, rollback_files, former_settings };
+        let inheritance = Inheritance {
+            record,
+            listener,
+            accepted: Vec::new(),
+            admin,
+            sockets,
+            proxied,
+            rollback_files,
+            former_settings,
+        };
         Ok(Self(Arc::new(Mutex::new(Some(inheritance)))))
     }
 
@@ -93,15 +104,23 @@ impl InheritedState {
     /// Returns a duplicate of the inherited listener if it is bound to `address`. Otherwise closes it, because a
     /// listener on `address` may need the same port number.
     pub(crate) fn client_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
+        duplicate_or_close(&mut self.0.lock().as_mut()?.listener, address)
+    }
+
+    /// Like [`client_listener_at`](Self::client_listener_at), for the admin port. Its connections are closed with it,
+    /// because their callers may not be allowed to reach the new address.
+    pub(crate) fn admin_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
         let mut inner = self.0.lock();
-        let listener = &mut inner.as_mut()?.listener;
-        let accepts_any_port = address.port() == 0;
-        let is_at_address = listener.as_ref()?.local_addr().is_ok_and(|bound| bound == address || accepts_any_port);
-        if !is_at_address {
-            *listener = None;
-            return None;
+        let admin = &mut inner.as_mut()?.admin;
+        let listener = duplicate_or_close(&mut admin.listener, address);
+        if listener.is_none() {
+            *admin = AdminSockets::default();
         }
-        listener.as_ref()?.try_clone().ok()
+        listener
+    }
+
+    pub(crate) fn has_admin_listener(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(|inheritance| inheritance.admin.listener.is_some())
     }
 
     /// Closes the listener so that its port can be reopened, keeping the connections that are waiting on it.
@@ -212,14 +231,25 @@ impl Inheritance {
         self.record.former = None;
         self.record.failed = Some(why.to_owned());
         self.record.listener = self.listener.as_ref().map(AsRawFd::as_raw_fd);
+        self.record.admin = self.admin.to_upgrade_record();
         let mut kept_fds: Vec<_> =
             self.sockets.iter().chain(self.proxied.streams()).filter_map(InheritedStream::fd).collect();
         kept_fds.extend(self.listener.as_ref().map(AsFd::as_fd));
+        kept_fds.extend(self.admin.fds());
         match self.record.write() {
             Ok(record) => program.roll_back(rollback_files, &record, &kept_fds),
             Err(error) => error,
         }
     }
+}
+
+fn duplicate_or_close(listener: &mut Option<TcpListener>, address: SocketAddr) -> Option<TcpListener> {
+    let accepts_any_port = address.port() == 0;
+    let is_at_address = listener.as_ref()?.local_addr().is_ok_and(|bound| bound == address || accepts_any_port);
+    if !is_at_address {
+        *listener = None;
+    }
+    listener.as_ref()?.try_clone().ok()
 }
 
 fn no_predecessor_error() -> io::Error {

@@ -19,6 +19,7 @@ use tokio::{
 pub use self::exec::PendingUpgradeExec;
 use super::{
     UpgradeRefused, UpgradeResponder,
+    admin_port::ResumeAdminPortOnDrop,
     preflight::{NOT_REPLACEABLE, run_preflight},
     program_check_and_exec::UpgradableProgram,
     successor_record::RollbackProgramFiles,
@@ -43,13 +44,13 @@ const EARLY_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(500);
 const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for the application's handlers and requests. The operator and new clients wait meanwhile.
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
-/// Timeout for running deletions. A longer one may take minutes, so the upgrade is refused.
-const DELETIONS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a webhook request in flight. Clients are served meanwhile.
-const WEBHOOK_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// Timeout for admin requests that began during the upgrade. A deletion may take minutes, so the upgrade is refused.
+const LATE_ADMIN_REQUESTS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the requests that are in flight when the upgrade begins. Everyone is served meanwhile.
+const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for an operator's upgrade request. It includes the paused clients' last commits.
 pub const UPGRADE_START_TIMEOUT: Duration =
-    WEBHOOK_REQUEST_TIMEOUT.saturating_add(APP_WORK_TIMEOUT).saturating_add(UPGRADE_COMMIT_TIMEOUT);
+    IN_FLIGHT_TIMEOUT.saturating_add(APP_WORK_TIMEOUT).saturating_add(UPGRADE_COMMIT_TIMEOUT);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -99,6 +100,7 @@ pub struct NodePausedForUpgrade<'a> {
     /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
     keeps_proxied_and_polling: bool,
     webhook_pause: Option<JobGuard>,
+    resume_admin_port: ResumeAdminPortOnDrop<'a>,
     /// Set once the upgrade can no longer be undone, after which dropping this value resumes nothing.
     is_final: bool,
 }
@@ -112,11 +114,14 @@ impl<'a> NodePausedForUpgrade<'a> {
         program: &UpgradableProgram,
         listener: Arc<TcpListener>,
     ) -> Result<Self, UpgradeRefused> {
-        let webhook_pause = node.webhook.pause(WEBHOOK_REQUEST_TIMEOUT).await;
-        let deadline = Instant::now() + APP_WORK_TIMEOUT;
         node.upgrade.wait_until_resumed().await;
+        let resume_admin_port = node.upgrade.admin_port.wind_down();
+        let (webhook_pause, admin_requests) =
+            tokio::join!(node.webhook.pause(IN_FLIGHT_TIMEOUT), wait_for_admin_requests(node, IN_FLIGHT_TIMEOUT),);
+        let deadline = Instant::now() + APP_WORK_TIMEOUT;
 
         ensure_ready_for_upgrade(node)?;
+        admin_requests?;
         let in_place = true;
         let capabilities = run_preflight(node, program, in_place).await?;
         program.check_can_take_over(&capabilities)?;
@@ -142,6 +147,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             rollback_files,
             keeps_proxied_and_polling,
             webhook_pause: Some(webhook_pause),
+            resume_admin_port,
             is_final: false,
         };
 
@@ -152,7 +158,10 @@ impl<'a> NodePausedForUpgrade<'a> {
         let mut busy_transports = node.sessions.transports.all();
         busy_transports.retain(|transport| !transport.app_work().handlers.is_idle());
         let handlers_and_acks = join_all(busy_transports.iter().map(graceful_close::wait_for_handlers_and_acks));
-        tokio::try_join!(wait_for_app_work(deadline, handlers_and_acks), wait_for_deletions(node))?;
+        tokio::try_join!(
+            wait_for_app_work(deadline, handlers_and_acks),
+            wait_for_admin_requests(node, LATE_ADMIN_REQUESTS_TIMEOUT)
+        )?;
 
         node.upgrade.accept_switch.send_replace(false);
         paused.wait_for_connects().await;
@@ -167,6 +176,10 @@ impl<'a> NodePausedForUpgrade<'a> {
         );
         paused.pause_clients(deadline).await?;
         wait_for_app_work(deadline, node.drain.wait_for_handlers()).await?;
+        let keeps_admin_port =
+            next_settings.is_some_and(|next| next.keeps_admin_port && next.admin == node.config.admin);
+        node.upgrade.admin_port.pause(keeps_admin_port);
+        wait_for_admin_requests(node, LATE_ADMIN_REQUESTS_TIMEOUT).await?;
 
         // If the quorum was lost meanwhile, no command would complete and the successor could not resume the clients.
         ensure_ready_for_upgrade(node)?;
@@ -330,10 +343,12 @@ async fn wait_for_app_work(deadline: Instant, work: impl Future) -> Result<(), U
     timeout_at(deadline, work).await.map(drop).map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
 }
 
-async fn wait_for_deletions(node: &Node) -> Result<(), UpgradeRefused> {
-    let why = "it is deleting a room or a user; try again when GET /v1/operations no longer lists that";
-    let deletions = node.operations.deletions.wait_for_current_jobs();
-    timeout(DELETIONS_TIMEOUT, deletions).await.map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
+async fn wait_for_admin_requests(node: &Node, within: Duration) -> Result<(), UpgradeRefused> {
+    let why = "it is deleting a room or a user, sending a backup, or serving another slow admin request; try again \
+        when that has finished";
+    timeout(within, node.upgrade.admin_port.wait_for_current_jobs())
+        .await
+        .map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
 }
 
 fn upgrade_too_slow_error() -> UpgradeRefused {

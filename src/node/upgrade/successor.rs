@@ -44,6 +44,8 @@ pub(crate) async fn resume_inherited_clients(
         return;
     }
     let Some(mut inheritance) = state.take() else { return };
+    // Admin requests wait until here, because a rollback could not hand back one that has begun.
+    node.upgrade.admin_port.resume(std::mem::take(&mut inheritance.admin).connections);
     let clients_before_upgrade = inheritance.client_count() + inheritance.record.closed;
     if has_rejoined {
         tracing::info!(clients = inheritance.client_count(), "upgrading in place: the clients are resumed");

@@ -21,7 +21,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{presence::OnlineUsers, proxied_websockets::ProxyUpgradeRecord};
+use super::{admin_port::AdminUpgradeRecord, presence::OnlineUsers, proxied_websockets::ProxyUpgradeRecord};
 pub use crate::session::inherited_seats::{PollingUpgradeRecord, WebSocketUpgradeRecord};
 use crate::{
     config::FullConfig,
@@ -51,6 +51,8 @@ pub struct UpgradeRecord {
     pub polling: Vec<PollingUpgradeRecord>,
     #[serde(default)]
     pub relayed: ProxyUpgradeRecord,
+    #[serde(default)]
+    pub(crate) admin: AdminUpgradeRecord,
     /// The links to workers, and the state of their clients.
     #[serde(default)]
     pub(crate) workers: Option<Box<RawValue>>,

@@ -33,6 +33,9 @@ pub struct SuccessorSettings {
     /// True if it also takes over the pipes of encrypted tunnels.
     #[serde(default)]
     pub keeps_pipes: bool,
+    /// True if it takes over the admin port. An earlier version could not open that port if it were left open.
+    #[serde(default)]
+    pub keeps_admin_port: bool,
     /// All settings by name. Earlier versions report none.
     #[serde(default)]
     pub written: BTreeMap<String, String>,
@@ -55,6 +58,7 @@ impl SuccessorSettings {
             cluster_secret_file,
             keeps_all_kinds: true,
             keeps_pipes: true,
+            keeps_admin_port: true,
             written,
             given,
         }

@@ -101,7 +101,8 @@ impl NodeLauncher {
             upgrade,
         };
         let node = Arc::new(Node::new(parts));
-        if inheritance.is_some() {
+        if let Some(inheritance) = &inheritance {
+            node.upgrade.admin_port.pause(inheritance.has_admin_listener());
             node.health.inherit_vote_check();
         }
 

@@ -17,6 +17,7 @@ use crate::{
     node::{
         Node,
         upgrade::{
+            admin_port::{AdminPortControl, AdminUpgradeRecord},
             program_check_and_exec::UpgradableProgram,
             proxied_websockets::DetachedProxyState,
             successor_record::{self, RollbackProgramFiles, UpgradeRecord},
@@ -34,6 +35,7 @@ pub struct PendingUpgradeExec {
     program: UpgradableProgram,
     record: Box<UpgradeRecord>,
     listener: Arc<TcpListener>,
+    admin_port: AdminPortControl,
     connections: Vec<DetachedConnection>,
     proxied: DetachedProxyState,
     rollback_files: Option<RollbackProgramFiles>,
@@ -44,10 +46,13 @@ impl PendingUpgradeExec {
     /// Replaces this process with the successor. Returns only if no binary can be run.
     pub fn exec_successor(mut self) -> io::Error {
         self.record.former = self.rollback_files.as_ref().map(RollbackProgramFiles::to_record_fds);
+        let admin = self.admin_port.take_sockets();
+        self.record.admin = admin.to_upgrade_record();
         let rollback_fds = self.rollback_files.iter().flat_map(|files| [files.program.as_fd(), files.settings.as_fd()]);
         let streams = self.connections.iter().map(DetachedConnection::stream).chain(self.proxied.streams());
         let client_fds = streams.filter_map(ByteStream::tcp).map(AsFd::as_fd);
-        let kept_fds: Vec<_> = client_fds.chain([self.listener.as_fd()]).chain(rollback_fds).collect();
+        let kept_fds: Vec<_> =
+            client_fds.chain([self.listener.as_fd()]).chain(admin.fds()).chain(rollback_fds).collect();
         match self.record.write() {
             Ok(record) => self.program.exec_successor(&record, &kept_fds),
             Err(error) => error,
@@ -59,6 +64,7 @@ impl NodePausedForUpgrade<'_> {
     /// Irreversibly stops the player and detaches all connections from this process. Unpaused clients are cut.
     pub async fn detach_clients(mut self, service: &ClientPortService) -> PendingUpgradeExec {
         self.is_final = true;
+        self.resume_admin_port.disarm();
         let Node { store, upgrade, owners, workers, .. } = self.node;
         workers.pause_links().await;
         let played_and_online = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
@@ -112,6 +118,7 @@ impl NodePausedForUpgrade<'_> {
             clients: websockets,
             polling,
             relayed: proxied.to_upgrade_record(),
+            admin: AdminUpgradeRecord::default(), // Set by `exec_successor`.
             workers: worker_tables,
             expiries: self.node.chat.seats.take_expiries(),
             verdict: self.node.verdict_for_successor(),
@@ -124,6 +131,7 @@ impl NodePausedForUpgrade<'_> {
             program: self.program.clone(),
             record,
             listener: self.listener.clone(),
+            admin_port: upgrade.admin_port.clone(),
             connections,
             proxied,
             rollback_files: self.rollback_files.take(),
