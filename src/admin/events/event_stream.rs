@@ -78,13 +78,11 @@ pub async fn stream_cluster_events(
         Some(id) => Some(id.to_str().unwrap_or_default()),
         None => params.get("after"),
     };
-    let reader_slot = node.event_readers.clone().try_acquire_owned().map_err(|_| {
-        AdminFailure::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "unavailable",
-            "this node has too many event readers; use another one",
-        )
-    })?;
+    let reader_slot = node
+        .event_readers
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| AdminFailure::not_executed("this node has too many event readers; use another one"))?;
     let StreamStart { cursor, missed_events } = find_stream_start(&node, scope, last_seen_id, follow).await?;
     let stream = ClusterEventStream {
         new_events: node.store.events().subscribe(),
@@ -185,7 +183,7 @@ async fn wait_for_backfill(node: &Node) -> Result<(), AdminFailure> {
     let is_complete =
         timeout(BACKFILL_TIMEOUT, node.store.events().due_backfill().wait_for(Option::is_none)).await.is_ok();
     let why = "this node is still fetching older events from the others; use another one";
-    if is_complete { Ok(()) } else { Err(AdminFailure::service_unavailable(why)) }
+    if is_complete { Ok(()) } else { Err(AdminFailure::not_executed(why)) }
 }
 
 impl ClusterEventStream {

@@ -31,7 +31,7 @@ pub async fn open_worker_link(
         return Err(AdminFailure::bad_request("this node serves no workers; start it with --workers-namespaces"));
     }
     if !node.store.cluster_supports(level::WORKERS) {
-        return Err(AdminFailure::service_unavailable("some nodes run a version without workers; upgrade all of them"));
+        return Err(AdminFailure::not_executed("some nodes run a version without workers; upgrade all of them"));
     }
     let upgrade = hyper::upgrade::on(&mut request);
     let id = node.store.node().to_string();

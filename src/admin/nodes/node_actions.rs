@@ -143,9 +143,7 @@ async fn perform_node_action(
 ) -> Result<MutationResponse, AdminFailure> {
     let unsupported = match request {
         PeerRequest::Upgrade => needs_restart_error("its version cannot be upgraded in place"),
-        _ => AdminFailure::service_unavailable(
-            "that node does not support this request; it may be running another version",
-        ),
+        _ => AdminFailure::not_executed("that node does not support this request; it may be running another version"),
     };
     match send_peer_request(node, id, request).await? {
         PeerResponse::Done => Ok(MutationResponse::new(EmptyResponseData {})),
@@ -155,11 +153,16 @@ async fn perform_node_action(
 
 async fn send_peer_request(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<PeerResponse, AdminFailure> {
     let timeout = peer_requests::node_action_timeout(&request);
+    let is_read_only = matches!(request, PeerRequest::Check | PeerRequest::Plan { .. });
+    let is_transfer = matches!(request, PeerRequest::HandOver { .. });
     match peer_requests::send_request_to_node(node, id, request, timeout).await {
         Some(PeerResponse::Refused(why)) => Err(change_refused_error(why)),
         Some(PeerResponse::NeedsRestart(why)) => Err(needs_restart_error(why)),
+        // A node gives this response to a transfer only if it no longer leads.
+        Some(PeerResponse::Unavailable(why)) if is_transfer => Err(AdminFailure::not_executed(why)),
         Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::service_unavailable(why)),
         Some(response) => Ok(response),
+        None if is_read_only => Err(AdminFailure::not_executed("that node is not responding")),
         None => Err(AdminFailure::service_unavailable(
             "that node is not responding; GET /v1/cluster shows whether the request took effect",
         )),

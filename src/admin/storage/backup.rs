@@ -58,7 +58,7 @@ pub async fn download_backup(
         backup = backup => backup,
         never = report_progress(&node, &operation) => match never {},
     };
-    let backup = backup.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
+    let backup = backup.map_err(|e| AdminFailure::not_executed(e.why()))?;
     let about = &backup.about;
     tracing::info!(position = %about.position, messages = about.counts.messages, "sending a backup");
     let disposition = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);

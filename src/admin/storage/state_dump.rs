@@ -106,9 +106,7 @@ async fn acquire_dump_permit(is_worker_namespace: bool) -> Result<SemaphorePermi
         STATE_DUMP_PERMITS.try_acquire().ok()
     };
     permit.ok_or_else(|| {
-        AdminFailure::service_unavailable(
-            "this node is sending the whole state to others; retry later, or use another node",
-        )
+        AdminFailure::not_executed("this node is sending the whole state to others; retry later, or use another node")
     })
 }
 

@@ -137,6 +137,10 @@ test(
       assert.match(await moim(["backup", join(cluster.folder, "backup"), "--stale", ...adminOf(member)]), /1 message/);
       assertNotExecuted(await post(member, "/v1/emit", { users: ["ada"], event: "notice" }), /is starting/, "emit");
       assertNotExecuted(await post(member, "/v1/rooms/lobby/messages", { text: "early" }), /is starting/, "message");
+      for (const path of ["/v1/compact", "/v1/deploy/end", "/v1/retention/apply", "/v1/webhook/skip"]) {
+        assertNotExecuted(await post(member, path), /is starting/, path);
+      }
+      assertNotExecuted(await post(member, `/v1/nodes/${newcomer.name}/check`), /not responding/, "check");
     });
   }),
 );
