@@ -56,7 +56,7 @@ use super::{
     admission::OVERLOADED,
     library_quirks::needs_close_frame,
     polling_id, protocol_mismatch_warnings,
-    proxy::{NODE_UPGRADING_HTTP_STATUS, Proxy},
+    proxy::{NODE_UPGRADING_HTTP_STATUS, ProxiedProbe, Proxy},
     request::{
         BAD_PROTOCOL_VERSION_ERROR, ENGINEIO_BAD_REQUEST_ERROR, EngineIoOperation, EngineIoRequest, OriginalUri,
         ProxiedMarker, RejectedHandshakeMarker, UNKNOWN_SID_ERROR, is_engineio_path, parse_engineio_request,
@@ -185,6 +185,10 @@ where
             // A request that another node forwarded is never forwarded again.
             if proxied {
                 return UNKNOWN_SID_ERROR.response();
+            }
+            // An upgrade in place cuts a proxied WebSocket only if its TLS ends here.
+            if operation == EngineIoOperation::Upgrade && !connection.is_unencrypted() {
+                parts.extensions.insert(ProxiedProbe::new(self.transports.begin_websocket_probe()));
             }
             let body = if operation == EngineIoOperation::Post {
                 match read_post_to_forward(body, self.max_payload, client).await {

@@ -23,6 +23,7 @@ mod liveness_probe;
 pub(super) mod tunnel;
 mod upgrade_retry;
 mod websocket;
+mod websocket_probe;
 
 use std::{
     collections::HashMap,
@@ -49,6 +50,7 @@ pub use self::tunnel::DialPeerFn;
 use self::tunnel::{OpenTunnelFn, TunnelBody, TunnelPool, prepare_tunnel_request, strip_tunnel_headers};
 pub(super) use self::upgrade_retry::NODE_UPGRADING_HTTP_STATUS;
 pub(crate) use self::websocket::DetachedProxiedWebSocket;
+pub(super) use self::websocket_probe::ProxiedProbe;
 use super::{
     request::UNKNOWN_SID_ERROR,
     transport::{
@@ -214,6 +216,7 @@ impl Proxy {
         let to = in_flight.target_node;
         let mut tunnel = self.0.tunnels.get(to).await?;
         let client_upgrade = request.extensions_mut().remove::<OnUpgrade>();
+        let probe = request.extensions_mut().remove::<ProxiedProbe>();
         let is_plain = request.extensions().get::<Connection>().is_some_and(Connection::is_unencrypted);
         let mut response = tokio::select! {
             response = tunnel.send_request(prepare_tunnel_request(request, client)) => response?,
@@ -236,7 +239,7 @@ impl Proxy {
         });
         let proxying = async move {
             if let (Ok(client_side), Ok(tunnel_side)) = tokio::join!(client_upgrade, tunnel_upgrade)
-                && let Err(error) = proxy.serve_upgraded_websocket(client_side, tunnel_side, in_flight).await
+                && let Err(error) = proxy.serve_upgraded_websocket(client_side, tunnel_side, in_flight, probe).await
             {
                 tracing::debug!(%error, "a proxied WebSocket ended during setup");
             }

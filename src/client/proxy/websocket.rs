@@ -16,7 +16,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ProxiedRequest, ProxiedRequestGuard, ProxiedTrafficKind, Proxy};
+use super::{
+    ProxiedRequest, ProxiedRequestGuard, ProxiedTrafficKind, Proxy,
+    websocket_probe::{ProbeTrackingReader, ProxiedProbe},
+};
 use crate::client::transport::{
     connection::{DetachedConnection, GRACEFUL_CLOSE_TIMEOUT},
     stream::ClientStream,
@@ -49,6 +52,7 @@ impl Proxy {
         client_side: Upgraded,
         tunnel_side: Upgraded,
         in_flight: ProxiedRequestGuard,
+        probe: Option<ProxiedProbe>,
     ) -> io::Result<()> {
         let (mut client, from_client) = downcast_upgraded::<ClientStream>(client_side)?;
         let (mut tunnel, from_node) = downcast_upgraded::<ByteStream>(tunnel_side)?;
@@ -57,7 +61,7 @@ impl Proxy {
         client.flush().await?;
         // Drop these now, because even empty ones keep hyper's read buffers alive.
         drop((from_client, from_node));
-        self.serve_websocket(client, tunnel, in_flight).await;
+        self.serve_websocket(client, tunnel, in_flight, probe).await;
         Ok(())
     }
 
@@ -74,7 +78,7 @@ impl Proxy {
         let client = ClientStream::new(MaybeTlsSocket::plain(client), peer, Bytes::new(), slot)?;
         let in_flight =
             self.register_in_flight(ProxiedRequest { target_node: to, id, kind: ProxiedTrafficKind::PlainWebSocket });
-        self.serve_websocket(client, tunnel, in_flight).await;
+        self.serve_websocket(client, tunnel, in_flight, None).await;
         Ok(())
     }
 
@@ -103,9 +107,15 @@ impl Proxy {
         detached
     }
 
-    async fn serve_websocket(&self, mut client: ClientStream, tunnel: ByteStream, in_flight: ProxiedRequestGuard) {
+    async fn serve_websocket(
+        &self,
+        mut client: ClientStream,
+        tunnel: ByteStream,
+        in_flight: ProxiedRequestGuard,
+        probe: Option<ProxiedProbe>,
+    ) {
         let end = tokio::select! {
-            end = copy_both_ways(&mut client, &tunnel, &self.0.detach_signal) => end,
+            end = copy_both_ways(&mut client, &tunnel, probe, &self.0.detach_signal) => end,
             () = in_flight.watch_ended.cancelled() => CopyEnd::Closed,
         };
         let connection = client.connection();
@@ -130,9 +140,14 @@ fn downcast_upgraded<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgr
 }
 
 /// Copies bytes until one direction ends, and gives the other `GRACEFUL_CLOSE_TIMEOUT` to finish.
-async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, detach_signal: &CancellationToken) -> CopyEnd {
+async fn copy_both_ways(
+    client: &mut ClientStream,
+    tunnel: &ByteStream,
+    probe: Option<ProxiedProbe>,
+    detach_signal: &CancellationToken,
+) -> CopyEnd {
     let (from_client, to_client) = split(client);
-    let mut up = pin!(copy_one_way(from_client, tunnel, detach_signal));
+    let mut up = pin!(copy_one_way(ProbeTrackingReader::new(from_client, probe), tunnel, detach_signal));
     let mut down = pin!(copy_one_way(tunnel, to_client, detach_signal));
     let ends = tokio::select! {
         first = &mut up => (first, timeout(GRACEFUL_CLOSE_TIMEOUT, down).await),

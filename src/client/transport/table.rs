@@ -57,7 +57,8 @@ const POLLING_INDEX: usize = 1;
 pub struct Transports {
     tables: Arc<Mutex<TransportTables>>,
     upgrades: TaskTracker,
-    /// WebSockets that a polling client has offered but not switched to yet. One may outlive its transport.
+    /// WebSockets that a polling client has offered but not switched to yet. One may outlive its transport, or be
+    /// proxied to another node's.
     probes: JobTracker,
     rates: ClientRateLimits,
     /// Pending sessions need their own quota, since they have no connection to count against a limit.
@@ -197,7 +198,11 @@ impl Transports {
     /// because a client that loses the WebSocket earlier notices nothing until its ping times out (see
     /// `engineio::websocket_upgrade`).
     pub(crate) async fn wait_for_websocket_probes(&self) {
-        _ = timeout(GRACEFUL_CLOSE_TIMEOUT, self.probes.wait_for_current_jobs()).await;
+        self.wait_for_websocket_probes_within(GRACEFUL_CLOSE_TIMEOUT).await;
+    }
+
+    pub(crate) async fn wait_for_websocket_probes_within(&self, within: Duration) {
+        _ = timeout(within, self.probes.wait_for_current_jobs()).await;
     }
 
     /// Waits until no upgrade is in progress any more. Must be called after the port was closed.

@@ -46,7 +46,7 @@ const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
 /// Timeout for admin requests that began during the upgrade. A deletion may take minutes, so the upgrade is refused.
 const LATE_ADMIN_REQUESTS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the requests that are in flight when the upgrade begins. Everyone is served meanwhile.
+/// Timeout for the requests and WebSocket probes in flight when the upgrade begins. Everyone is served meanwhile.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for an operator's upgrade request. It includes the paused clients' last commits.
 pub const UPGRADE_START_TIMEOUT: Duration =
@@ -116,8 +116,11 @@ impl<'a> NodePausedForUpgrade<'a> {
     ) -> Result<Self, UpgradeRefused> {
         node.upgrade.wait_until_resumed().await;
         let resume_admin_port = node.upgrade.admin_port.wind_down();
-        let (webhook_pause, admin_requests) =
-            tokio::join!(node.webhook.pause(IN_FLIGHT_TIMEOUT), wait_for_admin_requests(node, IN_FLIGHT_TIMEOUT),);
+        let (webhook_pause, admin_requests, ()) = tokio::join!(
+            node.webhook.pause(IN_FLIGHT_TIMEOUT),
+            wait_for_admin_requests(node, IN_FLIGHT_TIMEOUT),
+            node.sessions.transports.wait_for_websocket_probes_within(IN_FLIGHT_TIMEOUT),
+        );
         let deadline = Instant::now() + APP_WORK_TIMEOUT;
 
         ensure_ready_for_upgrade(node)?;
@@ -163,8 +166,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             wait_for_admin_requests(node, LATE_ADMIN_REQUESTS_TIMEOUT)
         )?;
 
-        node.upgrade.accept_switch.send_replace(false);
-        paused.wait_for_connects().await;
+        paused.stop_accepting().await;
         wait_for_app_work(deadline, node.drain.routes.in_flight.wait_until_idle()).await?;
         paused.close_unkept_clients(deadline).await;
         wait_for_app_work(deadline, node.drain.wait_for_handlers()).await?;
@@ -195,6 +197,20 @@ impl<'a> NodePausedForUpgrade<'a> {
         let any_paused = self.clients.iter().any(|client| client.is_paused);
         let any_late = self.clients.iter().any(|client| client.is_late && !client.transport().is_connecting());
         any_late && !any_paused
+    }
+
+    /// Leaves new connections in the kernel's queue, once the accepted clients no longer need any.
+    async fn stop_accepting(&self) {
+        let Node { sessions, upgrade, .. } = self.node;
+        upgrade.accept_switch.send_replace(false);
+        self.wait_for_connects().await;
+        // A probing client switches only after its last poll and post, and one of these may be in that queue.
+        if sessions.transports.has_websocket_probes() {
+            upgrade.accept_switch.send_replace(true);
+            sessions.transports.wait_for_websocket_probes().await;
+            upgrade.accept_switch.send_replace(false);
+            self.wait_for_connects().await;
+        }
     }
 
     /// Waits until newly accepted clients have entered their namespaces and settled on their transports.
