@@ -280,7 +280,7 @@ async fn stalled_request_does_not_block_shutdown() {
     let node = SingleNodeFixture::start().await;
     let mut partial_head = TcpStream::connect(node.admin).await.expect("a connection");
     partial_head.write_all(b"GET /v1/cluster HTTP/1.1\r\nHost: local").await.expect("sent");
-    // Request bodies have no timeout, so a node that waited for this one would never exit.
+    // The timeout for a body is far longer than a shutdown may take.
     let mut bodiless = TcpStream::connect(node.admin).await.expect("a connection");
     let head = "POST /v1/emit HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
     bodiless.write_all(head.as_bytes()).await.expect("sent");

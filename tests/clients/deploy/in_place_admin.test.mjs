@@ -12,7 +12,7 @@ import { withConfiguredNodes } from "./changed_settings/configured_node.mjs";
 import { Authority } from "./support/certificates.mjs";
 import { EXIT } from "./support/command.mjs";
 import { address } from "./support/deployment.mjs";
-import { holdSuccessor } from "./support/held_program.mjs";
+import { holdSuccessor } from "../harness/held_program.mjs";
 import { Client, unique } from "../harness/client.mjs";
 import { BIN } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";

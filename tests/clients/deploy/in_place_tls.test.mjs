@@ -8,7 +8,7 @@ import { Agent, get } from "node:https";
 import { text } from "node:stream/consumers";
 import { withConfiguredNodes } from "./changed_settings/configured_node.mjs";
 import { Authority } from "./support/certificates.mjs";
-import { holdPreflight } from "./support/held_program.mjs";
+import { holdPreflight } from "../harness/held_program.mjs";
 import { Client, unique } from "../harness/client.mjs";
 import { upgrade } from "../harness/in_place.mjs";
 import { skipWithout } from "../harness/installed.mjs";

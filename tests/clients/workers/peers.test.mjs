@@ -1,8 +1,12 @@
 // Several workers, of which one is late: it is blocked, its node hangs, it leaves, or it comes during an upgrade in place.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { readFileSync, symlinkSync } from "node:fs";
+import { join } from "node:path";
+import { BIN } from "../harness/cluster.mjs";
+import { holdSuccessor } from "../harness/held_program.mjs";
 import { http } from "../harness/http.mjs";
-import { LEFT, ask, logOf } from "../harness/in_place.mjs";
+import { ask, logOf } from "../harness/in_place.mjs";
 import { eventually } from "../harness/wait.mjs";
 import { range, withWorkers } from "./support/harness.mjs";
 
@@ -234,6 +238,12 @@ test(
   }),
 );
 
+/// True if a connection waits in the kernel's queue of the listener on `port`.
+function hasQueuedConnection(port) {
+  const hex = port.toString(16).toUpperCase().padStart(4, "0");
+  return new RegExp(`:${hex} 0+:0+ 0A \\w+:0*[1-9A-F]`).test(readFileSync("/proc/net/tcp", "utf8"));
+}
+
 test(
   "workers come and go during an upgrade in place",
   withWorkers({ nodes: 1 }, async ({ app, cluster, scenario }) => {
@@ -250,7 +260,7 @@ test(
       await ask(node);
       await logged("waiting for the workers to pause");
       app.setFlag("paused");
-      await logged("a worker connected during the pause");
+      await eventually("the worker waits at the admin port", () => hasQueuedConnection(node.admin));
       app.setFlag("pause");
       await upgraded(logged);
       await app.inPhase(late, "ready");
@@ -259,15 +269,16 @@ test(
     });
 
     await scenario("a worker that has not returned gets no new clients, and its own reconnect", async () => {
-      const [{ worker: gone, client }, { worker, client: blocker }] = await startPair(app);
-      blocker.socket.emit("block", "second pause");
-      await worker.logged("blocked second pause");
+      node.bin = join(cluster.folder, "moim");
+      symlinkSync(BIN, node.bin);
+      await cluster.restart(node);
+      const [{ worker: gone, client }, { worker }] = await startPair(app);
+      const successor = holdSuccessor(node);
       const logged = logOf(node);
       await ask(node);
-      await app.inPhase(gone, "starting");
+      await successor.reached();
       gone.child.kill("SIGSTOP");
-      app.setFlag("second pause");
-      await logged(LEFT);
+      successor.release();
       await upgraded(logged);
       await app.inPhase(worker, "ready");
       const clients = await Promise.all(range(4).map(() => app.connect()));

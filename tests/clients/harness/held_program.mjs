@@ -1,9 +1,14 @@
-// Stops an upgrade in place of a `SupervisedNode` at a known step, until the test releases it.
+// Stops an upgrade in place at a known step, until the test releases it. The node's `bin` must be a symbolic link.
 import { spawnSync } from "node:child_process";
-import { closeSync, existsSync, openSync, writeFileSync } from "node:fs";
-import { unique } from "../../harness/client.mjs";
-import { BIN } from "../../harness/cluster.mjs";
-import { eventually } from "../../harness/wait.mjs";
+import { closeSync, existsSync, openSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { unique } from "./client.mjs";
+import { BIN } from "./cluster.mjs";
+import { eventually } from "./wait.mjs";
+
+function install(node, program) {
+  rmSync(node.bin);
+  symlinkSync(program, node.bin);
+}
 
 /// Installs a program that waits if it gets `flag`, and then runs the binary.
 function hold(node, flag) {
@@ -15,14 +20,14 @@ function hold(node, flag) {
   writeFileSync(path, `#!/bin/bash\ncase "$*" in *${flag}*) ${wait} ;; esac\nexec -a "$0" ${BIN} "$@"\n`, {
     mode: 0o755,
   });
-  node.install(path);
+  install(node, path);
   return {
     reached: () => eventually(`the program gets ${flag}`, () => existsSync(`${path}.reached`)),
     release() {
       if (gate === undefined) return;
       closeSync(gate);
       gate = undefined;
-      node.install(BIN);
+      install(node, BIN);
     },
   };
 }
