@@ -13,7 +13,6 @@ import { Client, unique } from "../harness/client.mjs";
 import { upgrade } from "../harness/in_place.mjs";
 import { skipWithout } from "../harness/installed.mjs";
 import { Proxy } from "../harness/proxy.mjs";
-import { eventually } from "../harness/wait.mjs";
 
 /// Longer than an upgrade of an idle node takes.
 const SLOW_NETWORK_DELAY_MS = 4000;
