@@ -13,7 +13,8 @@
 //! - Leadership is transferred only to fit nodes, whether a drain, an operator or a membership change requests it. The
 //!   old leader checks this, because openraft lets a node take over even when its elections are disabled.
 //! - A leader transfers leadership when it becomes unfit, or is no longer a voter, since openraft would let it keep
-//!   leading. It also does when its disk is fuller than the quorum's (`disk_quorum`).
+//!   leading. It also does when its disk is fuller than the quorum's (`disk_quorum`), and when no voter confirms its
+//!   new address (`members`), because it cannot start until then, and so runs no timers.
 //! - A cluster is never left without a node that may lead. If a node with a wrong clock has the longest log, it leads
 //!   until another has caught up.
 
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     clock::Clock,
+    condition_timer::ConditionTimer,
     divergence::DivergenceChecker,
     progress::{ProgressMonitor, ServiceLevel, StallCause},
     raft_handle::RaftHandle,
@@ -38,6 +40,8 @@ use crate::{
 const LEADER_FITNESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
 const UNFIT_LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// How long a leader waits for a voter to confirm its new address. Older versions check it only once they lead.
+const ADDRESS_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 const FIND_SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -116,12 +120,17 @@ impl Leadership {
     /// Transfers leadership when another node should lead. Never returns.
     pub async fn run(self: Arc<Self>) {
         let mut last_transfer: Option<Instant> = None;
+        let mut unconfirmed_terms = ConditionTimer::default();
         loop {
             let unfit = self.unfit_reason(self.local.node());
             let leads = self.consensus.leading_term().is_some();
             self.enable_openraft_election_timer(leads && may_stand_after_failed_transfer(unfit));
 
-            if let Some(why) = self.transfer_reason(unfit, leads)
+            let now = Instant::now();
+            unconfirmed_terms.set_holding(self.term_with_unconfirmed_address(), now);
+            let is_unconfirmed = !unconfirmed_terms.held_at_least(ADDRESS_CONFIRMATION_TIMEOUT, now).is_empty();
+
+            if let Some(why) = self.transfer_reason(unfit, leads, is_unconfirmed)
                 && leads
                 && last_transfer.is_none_or(|at| at.elapsed() >= UNFIT_LEADER_RETRY_DELAY)
             {
@@ -133,9 +142,18 @@ impl Leadership {
         }
     }
 
-    fn transfer_reason(&self, unfit: Option<UnfitToLead>, leads: bool) -> Option<String> {
+    /// The current term, if this node leads although the cluster has not recorded its new address.
+    fn term_with_unconfirmed_address(&self) -> Option<u64> {
+        let has_moved = self.consensus.has_other_address(self.local.node(), &self.local.peer.addr);
+        if has_moved { self.consensus.leading_term() } else { None }
+    }
+
+    fn transfer_reason(&self, unfit: Option<UnfitToLead>, leads: bool, is_unconfirmed: bool) -> Option<String> {
         if let Some(why) = unfit {
             return Some(why.to_string());
+        }
+        if is_unconfirmed {
+            return Some(format!("no other voter has confirmed its new address {}", self.local.peer.addr));
         }
         if leads && !self.consensus.is_voter(self.local.node()) {
             return Some("it is no longer a voter".to_owned());

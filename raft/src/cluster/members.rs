@@ -9,6 +9,7 @@
 //!   in between, the id is still never reused, and the next leader completes the removal. It likewise completes a
 //!   change that was interrupted in a joint configuration.
 //! - A removed voter keeps voting until Raft no longer needs it. Only then do the others refuse its connections.
+//! - A member's new address is recorded only after another voter has reached it there, unless it is the only voter.
 //!
 //! # Moving votes
 //!
@@ -64,10 +65,7 @@ use crate::{
     error::{Error, Result},
     level,
     machine::Replica,
-    net::{
-        CallRequest, CallResponse, FollowerAcks, FromLeader, Member, MembershipChange, NODE_REMOVED_MESSAGE,
-        connect::handshake::HANDSHAKE_TIMEOUT,
-    },
+    net::{CallRequest, CallResponse, FollowerAcks, FromLeader, Member, MembershipChange, NODE_REMOVED_MESSAGE},
     propose::{Proposals, Ticket},
     raft::{LogId, Peer},
     state::State,
@@ -248,14 +246,23 @@ impl MembershipManager {
     }
 
     /// Adds an empty node as a learner if this node leads. For an existing member, updates only its name and address.
-    pub async fn admit_learner(&self, id: NodeId, peer: Peer) -> FromLeader<LeaderDecision> {
+    ///
+    /// `sender` is the node itself, or the member that forwards its request. This leader cannot check its own new
+    /// address, so it accepts that only from another voter, which forwards it only after reaching it.
+    pub async fn admit_learner(&self, id: NodeId, peer: Peer, sender: NodeId) -> FromLeader<LeaderDecision> {
         if self.consensus.leading_term().is_none() {
             return FromLeader::not_leader();
         }
         if self.replica.read(|state| state.is_removed(id)) {
             return FromLeader::Leader(Err(NODE_REMOVED_MESSAGE.to_owned()));
         }
-        if let Err(why) = self.check_new_address(id, &peer.addr).await {
+        let has_moved = self.consensus.has_other_address(id, &peer.addr);
+        if has_moved && id == self.node {
+            let is_confirmed = sender != id && self.consensus.is_voter(sender);
+            if !is_confirmed && !self.consensus.is_only_voter() {
+                return FromLeader::not_leader();
+            }
+        } else if has_moved && let Err(why) = self.check_new_address(id, &peer.addr).await {
             return FromLeader::Leader(Err(why));
         }
 
@@ -289,14 +296,10 @@ impl MembershipManager {
     }
 
     /// Checks that a member that has moved responds at its new address, so that a typo cannot replace a working one.
-    async fn check_new_address(&self, id: NodeId, addr: &str) -> LeaderDecision {
-        if id == self.node || self.consensus.member_by_id(id).is_none_or(|member| member.addr == addr) {
-            return Ok(());
-        }
-        let probed = self.leader.peers.call(id, addr, &CallRequest::Probe, HANDSHAKE_TIMEOUT).await;
-        probed.map(drop).map_err(|error| {
+    pub async fn check_new_address(&self, id: NodeId, addr: &str) -> LeaderDecision {
+        self.leader.peers.check_address(id, addr).await.map_err(|error| {
             format!(
-                "the leader cannot reach this node at its new address ({}): check --advertise-peer and --peer",
+                "another node cannot reach this one at its new address ({}): check --advertise-peer and --peer",
                 error.why()
             )
         })

@@ -80,7 +80,7 @@ impl PeerCallHandler {
                 let is_forwarded = id != from.node;
                 CallResponse::Join(if is_forwarded {
                     self.check_caller_is_member(&from)?;
-                    self.members.admit_learner(id, peer).await
+                    self.members.admit_learner(id, peer, from.node).await
                 } else {
                     self.admit_or_forward(id, peer).await
                 })
@@ -104,21 +104,26 @@ impl PeerCallHandler {
     }
 
     /// Admits a node if this one leads. Otherwise forwards the request, because the joiner may not know the leader.
+    /// A leader's own request goes back to it, as proof that this node has reached its new address.
     async fn admit_or_forward(&self, id: NodeId, peer: Peer) -> FromLeader<Result<(), String>> {
         // A node that was given a list of all nodes may also send the request to itself.
         let is_this_node = id == self.members.node;
         // A member that joins again from a new address must be reachable there before the configuration says so.
-        let has_moved = self.consensus.member_by_id(id).is_some_and(|member| member.addr != peer.addr);
-        if has_moved && !is_this_node {
+        if self.consensus.has_other_address(id, &peer.addr) && !is_this_node {
             self.members.leader.peers.set_address_hint(id, &peer.addr);
         }
 
-        let local_result = self.members.admit_learner(id, peer.clone()).await;
+        let local_result = self.members.admit_learner(id, peer.clone(), id).await;
         let was_decided_here = matches!(local_result, FromLeader::Leader(_));
-        let third_node_leads =
-            self.consensus.leader().is_some_and(|(leader, _)| leader != id && leader != self.members.node);
-        if was_decided_here || !third_node_leads {
+        let leader_id = self.consensus.leader().map(|(leader, _)| leader);
+        let other_node_leads = leader_id.is_some_and(|leader| leader != self.members.node);
+        if was_decided_here || !other_node_leads {
             return local_result;
+        }
+        if leader_id == Some(id)
+            && let Err(why) = self.members.check_new_address(id, &peer.addr).await
+        {
+            return FromLeader::Leader(Err(why));
         }
 
         let result_if_this_node_leads = future::ready(Ok(local_result));

@@ -187,6 +187,11 @@ impl RaftHandle {
         self.stored_membership().membership().get_node(&id).cloned()
     }
 
+    /// True if `id` is a member, and its recorded address is not `addr`.
+    pub fn has_other_address(&self, id: NodeId, addr: &str) -> bool {
+        self.member_by_id(id).is_some_and(|member| member.addr != addr)
+    }
+
     /// Like [`Self::member_by_id`], but asks Raft itself, because the metrics can lag behind the applied entries.
     pub async fn newest_member_by_id(&self, id: NodeId) -> Option<Peer> {
         let member = self

@@ -197,8 +197,8 @@ impl Store {
     async fn send_address(&self, join_addrs: &[String]) -> Result<()> {
         let me = self.node();
         let peer = &self.0.local.peer;
-        // Try this node first, in case it leads. Only the leader responds with `FromLeader::Leader`.
-        if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
+        // Try this node first, in case it leads and needs no other voter to confirm the address.
+        if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone(), me).await {
             return admitted.map_err(Error::refused);
         }
         let mut failures = BTreeSet::new();
@@ -214,7 +214,7 @@ impl Store {
         let failures: String = failures.into_iter().collect();
         let advice = "If the other nodes are running, check that they can reach this address: --advertise-peer, \
             --peer, firewalls";
-        Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{failures}. {advice}")))
+        Err(Error::unavailable(format!("no leader has recorded that it is {peer} now{failures}. {advice}")))
     }
 
     /// The remark on this node in the leader's member list, if it is a voter. A learner's has its own status field.

@@ -46,7 +46,7 @@ pub async fn dial(
     dial_with_backoff(local, addr, lane, wanted).await
 }
 
-async fn dial_with_backoff(
+pub(in crate::net) async fn dial_with_backoff(
     local: &LocalNode,
     addr: &str,
     lane: Lane,

@@ -18,6 +18,7 @@ use crate::{
     codec,
     error::Result,
     net::{
+        connect::dial::dial_with_backoff,
         local::LocalNode,
         protocol::{
             call::{CallRequest, CallResponse},
@@ -98,6 +99,11 @@ impl Peers {
     /// Records that a member has announced `addr` over its own connection. That address is tried first from now on.
     pub fn set_address_hint(&self, node: NodeId, addr: &str) {
         self.local.moved_addresses.set_address(node, addr);
+    }
+
+    /// Checks that a node listens at exactly `addr`. A call cannot prove that, because it may follow a hint.
+    pub(crate) async fn check_address(&self, node: NodeId, addr: &str) -> Result<()> {
+        dial_with_backoff(&self.local, addr, Lane::Call, Some(node)).await.map(drop)
     }
 
     fn on_demand_link_to(&self, target: &CallTarget) -> Arc<OnDemandLink> {
