@@ -71,6 +71,10 @@ pub fn is_leaving(store: &Store, node: NodeId) -> bool {
     store.is_leaving(node)
 }
 
+pub fn is_link_one_way(store: &Store, node: NodeId) -> bool {
+    store.is_link_one_way(node)
+}
+
 pub fn forgotten_nodes(store: &Store, limit: usize) -> Vec<Node> {
     store.forgotten_nodes(limit)
 }

@@ -281,7 +281,7 @@ impl Formation {
             match self.peers.call(*id, &peer.addr, request, FORMATION_REQUEST_TIMEOUT).await {
                 Ok(CallResponse::Form(response)) => response.map_err(|why| format!("{peer}: {why}")),
                 Ok(_) => Err(format!("{peer} sent a mismatched response")),
-                Err(e) => Err(format!("{peer}: {e}")),
+                Err(e) => Err(format!("{peer}: {e}. If it is running, check its --advertise-peer")),
             }
         }));
         let refusals: Vec<String> = responses.await.into_iter().filter_map(Result::err).collect();

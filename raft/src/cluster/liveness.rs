@@ -67,6 +67,15 @@ impl NodeLiveness {
         self.probe.is_some() && !self.passes_probes()
     }
 
+    /// Time since the node last sent a request, but at most `watched_for`. A node that reaches this one keeps probing.
+    pub fn unheard_for(&self, watched_for: Duration) -> Duration {
+        self.connections.heard.map_or(watched_for, |age| age.min(watched_for))
+    }
+
+    fn is_heard(&self) -> bool {
+        self.connections.heard.is_some_and(|heard| heard < PROBE_INTERVAL * 2)
+    }
+
     pub fn is_disconnected(&self) -> bool {
         self.connections.is_gone()
     }
@@ -90,8 +99,12 @@ impl NodeLiveness {
     /// True unless a source says that the node is down. Each node decides its own exit and readiness by this. Frames
     /// outweigh a failed probe, because a node that has just returned sends them before the next probe reaches it.
     pub fn is_presumed_up(&self) -> bool {
-        let is_heard = self.connections.heard.is_some_and(|heard| heard < PROBE_INTERVAL * 2);
-        !self.is_disconnected() && (is_heard || !self.fails_probes()) && !self.is_stalled()
+        !self.is_disconnected() && (self.is_heard() || !self.fails_probes()) && !self.is_stalled()
+    }
+
+    /// True if the node is running and reaches this one, but does not respond at its own address.
+    pub fn is_one_way(&self) -> bool {
+        self.is_heard() && !self.is_disconnected() && self.fails_probes()
     }
 
     /// True if the node fails both heartbeats and probes, so that it may be forgotten. A learner that receives a long

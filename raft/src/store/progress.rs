@@ -22,6 +22,11 @@ impl Store {
         self.0.consensus.liveness(node).passes_probes()
     }
 
+    /// True if another node sends requests to this one, but does not respond at its recorded address.
+    pub(crate) fn is_link_one_way(&self, node: NodeId) -> bool {
+        self.0.consensus.liveness(node).is_one_way()
+    }
+
     /// True if a node reports that it has disconnected its clients because of a stall.
     pub fn has_released_clients(&self, node: NodeId) -> bool {
         self.0.progress.report_of(node).is_some_and(|report| report.has_released_clients)

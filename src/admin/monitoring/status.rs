@@ -95,6 +95,7 @@ pub async fn cluster_status(
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, stored);
         for row in &mut cluster.nodes {
             add_stall(row, &read.node.store);
+            warn_of_wrong_address(row, &read.node.store);
             add_broken_links(row, &status, &reports);
             add_starts(row, &read.node.store, now);
             warn_of_crash_loops(row, &start_counts);
@@ -118,6 +119,18 @@ fn add_stall(node: &mut NodeStatus, store: &Store) {
     }
     node.stall =
         Some(StallStatus { cause: stall.cause.as_str().into(), ms: stall.age.as_millis() as u64, peers: stall.peers });
+}
+
+/// A node that nobody reaches cannot report why, and would look as if it had stopped.
+fn warn_of_wrong_address(node: &mut NodeStatus, store: &Store) {
+    let has_report = node.ready.is_some();
+    if !has_report && node.id.parse().is_ok_and(|id| internal::is_link_one_way(store, id)) {
+        let warning = format!(
+            "it is running, but does not respond at {}: check its --advertise-peer and --peer, and firewalls",
+            node.peer
+        );
+        node.warnings.get_or_insert_default().push(warning);
+    }
 }
 
 /// Reports each running voter that this voter cannot reach. A broken link between two followers would otherwise go

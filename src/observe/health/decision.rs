@@ -255,7 +255,9 @@ fn not_ready_starting_text(why: &str) -> String {
 fn not_ready_isolated_text(silent: Option<Duration>, refused: Option<&str>) -> String {
     let heard = match silent {
         Some(silent) => format!("no contact with a leader that has a quorum for {} ms", silent.as_millis()),
-        None => "no contact yet with a leader that has a quorum".to_owned(),
+        None => "no contact yet with a leader that has a quorum (if the others have one, check --advertise-peer, \
+                 --peer and firewalls)"
+            .to_owned(),
     };
     match refused {
         Some(why) => format!("{heard}; {why}"),

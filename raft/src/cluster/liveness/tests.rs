@@ -59,6 +59,14 @@ fn each_definition_of_up_errs_on_its_own_safe_side() {
 }
 
 #[test]
+fn only_a_running_node_that_fails_probes_has_a_one_way_link() {
+    assert!(NodeLiveness { probe: failing(), ..healthy() }.is_one_way());
+    for node in [healthy(), frozen(2000), NodeLiveness { probe: failing(), ..killed(10) }] {
+        assert!(!node.is_one_way(), "{node:?}");
+    }
+}
+
+#[test]
 fn a_killed_node_is_declared_down_sooner_than_a_frozen_one() {
     let fault = |node: NodeLiveness| node.fault(NODE_TIMEOUT, Duration::MAX);
     assert_eq!([fault(killed(500)), fault(killed(1000))], [None, Some("does not respond")]);

@@ -45,7 +45,7 @@ pub struct Sample {
     pub awaited: Vec<String>,
     pub latency: Latency,
     pub voters: usize,
-    /// The other voters that respond with a report and have started.
+    /// The other voters that respond with a report, and have started or cannot reach this leader.
     pub others: Vec<OtherVoter>,
 }
 

@@ -89,7 +89,7 @@ impl Sampler {
             awaited: self.awaited_nodes(consensus, leads),
             latency,
             voters: consensus.voters().len(),
-            others: self.other_voters(consensus),
+            others: self.other_voters(consensus, leads, now),
         }
     }
 
@@ -150,14 +150,26 @@ impl Sampler {
         names
     }
 
-    fn other_voters(&self, consensus: &RaftHandle) -> Vec<OtherVoter> {
+    fn other_voters(&self, consensus: &RaftHandle, leads: bool, now: Instant) -> Vec<OtherVoter> {
         let others = consensus.voters().into_iter().filter_map(|(id, peer)| {
             let probed = consensus.probes.of(id)?;
             // A report from an earlier term describes the link to another leader.
-            let report = probed.report().filter(|report| report.has_started && report.term >= self.term)?;
-            let leads = self.leader == Some(id);
-            let round_trip = probed.round_trip;
-            Some(OtherVoter { name: peer.name, leads, ages: report.ages, round_trip, is_degraded: report.is_degraded })
+            let report = probed.report().filter(|report| report.term >= self.term)?;
+            let mut ages = report.ages;
+            if !report.has_started {
+                // A voter that cannot reach the leader never starts, and so reports no wait. The leader measures it.
+                ages.link = consensus.liveness(id).unheard_for(now - self.leader_since);
+                if !leads || ages.link < LINK_STALL_AGE {
+                    return None;
+                }
+            }
+            Some(OtherVoter {
+                name: peer.name,
+                leads: self.leader == Some(id),
+                ages,
+                round_trip: probed.round_trip,
+                is_degraded: report.is_degraded,
+            })
         });
         others.collect()
     }

@@ -87,7 +87,7 @@ impl fmt::Display for Stall {
             StallCause::Link => write!(
                 f,
                 "this node's link to {peers} is stalled: no progress for {seconds} s. If the other end is running, \
-                 check firewalls in both directions, packet loss and the MTU"
+                 check --advertise-peer, firewalls in both directions, packet loss and the MTU"
             ),
             StallCause::Apply => write!(
                 f,
