@@ -215,6 +215,7 @@ impl NodeHealth {
     ///
     /// An autoscaling group uses one check both to replace an instance and to stop the next old one. So this fails
     /// until the node can take over a vote, and never afterwards, when it may hold the last copy of the data.
+    /// A withdrawal does not fail it either: `src/docs/develop/design.md` shows how that would cost the quorum.
     pub(crate) fn check_live(&self) -> Result<(), &'static str> {
         if !internal::is_on_probation(&self.0.store) {
             return Ok(());

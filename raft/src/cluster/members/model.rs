@@ -80,6 +80,12 @@ enum Event {
     Reconnect(NodeId),
     /// Cancels the events that have not begun, starts blue again, and then stops green.
     Abort(AbortPace),
+    /// A rejected design: a withdrawn node fails `/livez` if it seems dispensable, and its group terminates it at once.
+    FailLiveness {
+        node: NodeId,
+        needs_spare: bool,
+        drains: bool,
+    },
 }
 
 /// When an abort stops green.
@@ -244,7 +250,22 @@ impl Model {
             Event::Reconnect(id) if !self.nodes[&id].has_exited => self.node(id).silent_since_tick = None,
             Event::Reconnect(_) => {}
             Event::Abort(pace) => self.abort = Some(pace),
+            Event::FailLiveness { node, needs_spare, drains } => {
+                if self.seems_dispensable(node, needs_spare) {
+                    self.begin(if drains { Event::Stop(node) } else { Event::Crash(node) });
+                }
+            }
         }
+    }
+
+    /// True if the node sees all voters up and staying, no change under way, and a spare if it needs one.
+    fn seems_dispensable(&self, id: NodeId, needs_spare: bool) -> bool {
+        let LocalView { voters, members, is_changing, .. } = self.local_view(id);
+        let is_staying = |voter| members[voter].is_up && members[voter].availability != Some(Availability::Leaving);
+        let is_spare = |(id, member): (&NodeId, &LocalMember)| {
+            !voters.contains(id) && member.is_up && member.availability == Some(Availability::Spare)
+        };
+        !is_changing && voters.iter().all(is_staying) && (!needs_spare || members.iter().any(is_spare))
     }
 
     fn continue_abort(&mut self, pace: AbortPace) {
@@ -632,6 +653,30 @@ fn committed_entries_survive_any_faults() {
     };
     let has_three_voters = |model: &Model| newest_voter_sets(&model.committed).iter().all(|set| set.len() == 3);
     assert_eq!(failing_seed(spares, Rules::Real, events, has_three_voters), None);
+}
+
+/// In each trace, the cluster survives the other events, but not together with the failed check.
+#[test]
+fn failing_liveness_on_a_withdrawn_node_would_lose_the_quorum() {
+    let fails = |node, needs_spare, drains| Event::FailLiveness { node, needs_spare, drains };
+    let traces = [
+        ("a voter crashes before the replacement is up", 0, vec![Event::Crash(1)], fails(3, false, true)),
+        ("the refresh takes the same spare, and does not drain", 1, vec![Event::Crash(1)], fails(3, true, false)),
+        (
+            "the refresh takes the same spare, and a voter crashes",
+            1,
+            vec![Event::Stop(1), Event::Crash(2)],
+            fails(3, true, true),
+        ),
+        ("two withdrawn nodes count on one spare", 1, vec![fails(2, true, false)], fails(3, true, false)),
+    ];
+    let has_running_majority =
+        |model: &Model| is_quorum(newest_voter_sets(&model.committed), |id| !model.nodes[&id].has_exited);
+    for (name, spares, others, failed_check) in traces {
+        assert_eq!(failing_seed(spares, Rules::Real, |_| others.clone(), keeps_quorum), None, "{name}");
+        let all = [others, vec![failed_check]].concat();
+        assert!(failing_seed(spares, Rules::Real, |_| all.clone(), has_running_majority).is_some(), "{name}");
+    }
 }
 
 #[test]
