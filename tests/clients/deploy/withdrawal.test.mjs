@@ -2,16 +2,21 @@
 // `tests/scripts/verdict` specifies the rules, and `nightly/every_setting.test.mjs` tries them behind a balancer.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { text } from "node:stream/consumers";
 import { deadUrl } from "./support/services.mjs";
 import { Backend } from "../harness/backend.mjs";
 import { adminOf, moim } from "../harness/cli.mjs";
 import { Client, closeAll } from "../harness/client.mjs";
-import { withCluster } from "../harness/cluster.mjs";
+import { BIN, withCluster } from "../harness/cluster.mjs";
 import { Fleet, TAKE_VOTES, namesOf } from "../harness/fleet.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
 import { http } from "../harness/http.mjs";
+import { codeTitled } from "../harness/manual.mjs";
 import { SignedBackend, newWebhookSecret, refusal } from "../harness/signed_backend.mjs";
 import { newSecret, token } from "../harness/tokens.mjs";
 import { eventually } from "../harness/wait.mjs";
@@ -267,6 +272,78 @@ test(
     await cluster.ready(first);
     await nextReports(cluster, first);
     assert.match(await checkAll(first, 1), /on node4, \d of \d known users/);
+  }),
+);
+
+/// Runs the guide's `refresh.sh` on the running nodes. Its `replace_instance` and `sleep` call the functions in `group`, and each
+/// reply updates `MOIM_NODES`, as the DNS name would.
+async function refresh(fleet, group) {
+  const addresses = () => fleet.running.map(({ admin }) => `127.0.0.1:${admin}`).join();
+  const script = `
+    moim() { "$MOIM_BIN" "$@" >&2; }
+    replace_instance() { echo replace "$1"; read -r MOIM_NODES; }
+    sleep() { echo pause; read -r MOIM_NODES; }
+    ${codeTitled(["operate/replace-machines.md"], "refresh.sh")}`;
+  const env = { ...process.env, MOIM_BIN: BIN, MOIM_NODES: addresses() };
+  const shell = spawn("sh", ["-c", script, "refresh.sh", ...namesOf(fleet.running)], { env });
+  const ended = Promise.all([once(shell, "exit"), text(shell.stderr)]);
+  try {
+    for await (const line of createInterface(shell.stdout)) {
+      const [action, name] = line.split(" ");
+      await group[action](fleet.running.find((node) => node.name === name));
+      shell.stdin.write(`${addresses()}\n`);
+    }
+  } finally {
+    shell.stdin.end();
+  }
+  const [[code], output] = await ended;
+  return { code, output };
+}
+
+test(
+  "the guide's refresh of an autoscaling group halts at the first bad machine, and rolls out a good image",
+  withTokens({}, async ({ cluster, sign, step, cleanup }) => {
+    const fleet = new Fleet(cluster);
+    const url = await fleet.startBalancer(cleanup);
+    const connect = (_, nth) => Client.ready(url, { auth: sign(`user${nth}`), transports: ["websocket"] });
+    const clients = await Promise.all(Array.from({ length: 30 }, connect));
+    const isServed = ({ socket, last }) => socket.connected && fleet.running.some(({ name }) => name === last.node);
+    const groupWith = (image) => ({
+      async replace(node) {
+        await fleet.launch(1, { ...TAKE_VOTES, ...image });
+        await fleet.terminate([node]);
+      },
+      async pause() {
+        await eventually("every user is served", () => clients.every(isServed));
+        await nextReports(cluster, fleet.running.at(-1));
+      },
+    });
+    await areOldEnough(cluster, fleet.running[0]);
+
+    await step("a bad image", async () => {
+      const { code, output } = await refresh(fleet, groupWith({ "jwt-issuer": "typo" }));
+      assert.equal(code, 1, output);
+      assert.match(output, /on node4, \d+ of \d+ known users were refused \(cause: issuer\)/);
+      assert.deepEqual(namesOf(fleet.running), ["node2", "node3", "node4"]);
+      assert.ok(clients.every(isServed));
+    });
+
+    await step("the faulty machine is a voter and stays live, until the old image replaces it", async () => {
+      const faulty = fleet.running.at(-1);
+      await withdraws(faulty);
+      await fleet.hasVoters(fleet.running);
+      assert.equal((await http(faulty.client, "/livez")).status, 200);
+      const group = groupWith({});
+      await group.replace(faulty);
+      await group.pause();
+    });
+
+    await step("a good image", async () => {
+      const { code, output } = await refresh(fleet, groupWith({ "jwt-issuer": ISSUER }));
+      assert.equal(code, 0, output);
+      assert.deepEqual(namesOf(fleet.running), ["node6", "node7", "node8"]);
+      await fleet.hasVoters(fleet.running);
+    });
   }),
 );
 
