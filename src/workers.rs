@@ -21,7 +21,7 @@
 //! | `input_queue`, `fence_probes` | a worker's messages that wait; the probes that they wait for |
 //! | `unhandled_events`, `worker_clock` | how far a worker is behind; when it has emitted an event |
 //! | `frame`, `message`, `status`, `operator_request` | the protocol; what operators see and request |
-//! | `namespaces`, `program` | which namespaces belong to workers; which application they run |
+//! | `namespaces`, `program` | which namespaces belong to workers, and which each uses; which application they run |
 
 mod connect;
 mod connection;
@@ -128,9 +128,9 @@ impl Workers {
         self.router().event_ages()
     }
 
-    /// Waits until this node has the changes, such as joins, that the workers have made so far.
-    pub async fn sync_with_workers(&self) {
-        let synced = self.router().sync_with_workers();
+    /// Waits until this node has the changes, such as joins, that the workers have made so far, in `ns` if given.
+    pub async fn sync_with_workers(&self, ns: Option<&Namespace>) {
+        let synced = self.router().sync_with_workers(ns.map(|ns| ns.as_str().to_owned()));
         _ = synced.await;
     }
 

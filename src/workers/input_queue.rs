@@ -11,7 +11,6 @@ use super::{
 const MESSAGE_BASE_BYTES: usize = 256;
 
 /// A point in a queue at which later messages wait for the other workers: see `router::fences`.
-#[derive(Clone, Copy)]
 pub struct Fence {
     /// Comes from the same counter as the ids of probes, so a probe with a greater id was sent after the fence arrived.
     pub id: RequestId,
@@ -20,12 +19,14 @@ pub struct Fence {
     pub emitted_at: Instant,
     /// False if the fence waits only for earlier fences.
     pub awaits_workers: bool,
+    /// The namespace whose changes the fence awaits. `None` stands for all.
+    pub ns: Option<String>,
 }
 
 impl Fence {
     pub fn new(id: RequestId) -> Self {
         let now = Instant::now();
-        Self { id, since: now, emitted_at: now, awaits_workers: false }
+        Self { id, since: now, emitted_at: now, awaits_workers: false, ns: None }
     }
 }
 
@@ -71,9 +72,9 @@ impl InputQueue {
     }
 
     /// The fence at the front of the queue.
-    pub fn blocking_fence(&self) -> Option<Fence> {
+    pub fn blocking_fence(&self) -> Option<&Fence> {
         match self.inputs.front() {
-            Some(Input::Fence(fence)) => Some(*fence),
+            Some(Input::Fence(fence)) => Some(fence),
             _ => None,
         }
     }
@@ -83,7 +84,7 @@ impl InputQueue {
     }
 
     /// True if the queue has a change that the worker may have made before this fence arrived.
-    pub fn has_change_before(&self, fence: Fence, played: u64) -> bool {
+    pub fn has_change_before(&self, fence: &Fence, played: u64) -> bool {
         let messages = self.inputs.iter().filter_map(|input| match input {
             Input::Message { message, last_probe, .. } => Some((message, *last_probe)),
             Input::Fence(_) => None,

@@ -22,6 +22,7 @@ use super::{
     frame::{Payload, encode_frame, to_json},
     input_queue::{Fence, InputQueue},
     message::{Feature, Hello, Lane, NodeMessage, RequestId, WorkerMessage},
+    namespaces::UsedNamespaces,
     status::WorkerPhase,
     unhandled_events::UnhandledEvents,
     worker_clock::WorkerClock,
@@ -85,6 +86,8 @@ pub struct Link {
     #[serde(skip)]
     pub checks_handshakes: bool,
     #[serde(skip)]
+    pub namespaces: UsedNamespaces,
+    #[serde(skip)]
     pub handshakes: HashMap<RequestId, PendingHandshake>,
     #[serde(skip)]
     pub unhandled: UnhandledEvents,
@@ -119,6 +122,7 @@ impl Link {
             heard_at: Instant::now(),
             signals: Arc::default(),
             checks_handshakes: false,
+            namespaces: UsedNamespaces::default(),
             handshakes: HashMap::new(),
             unhandled: UnhandledEvents::default(),
             proposed: 0,
@@ -200,9 +204,13 @@ impl Link {
         self.inputs.iter().any(|input| !input.is_empty())
     }
 
+    pub fn uses_namespace_of(&self, fence: &Fence) -> bool {
+        fence.ns.as_ref().is_none_or(|ns| self.namespaces.contains(ns))
+    }
+
     /// True if this node has not handled a change that the worker may have made before the fence. A worker may also
     /// have proposed it through another node.
-    pub fn has_change_before(&self, lane: Lane, fence: Fence) -> bool {
+    pub fn has_change_before(&self, lane: Lane, fence: &Fence) -> bool {
         let is_elsewhere = matches!(lane, Lane::Proposals) && self.probes.last_change > self.played.max(self.proposed);
         is_elsewhere || self.input(lane).has_change_before(fence, self.played)
     }

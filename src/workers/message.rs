@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_raft::command::{Generation, Sid, WorkerId};
 use serde::{Deserialize, Serialize};
 
-use super::program::Program;
+use super::{namespaces::UsedNamespaces, program::Program};
 use crate::client::engineio::{cross_origin::CorsDecision, handshake_check::HandshakeRefusal};
 
 /// The `Upgrade` header's value. Any change that an older peer cannot ignore needs a new number.
@@ -136,6 +136,8 @@ pub enum WorkerMessage {
         #[serde(default)]
         checks_handshakes: bool,
         clock_ms: Option<f64>,
+        /// Replaces the list that the worker has announced before.
+        namespaces: Option<UsedNamespaces>,
     },
     Propose {
         sequence: u64,
@@ -148,6 +150,8 @@ pub enum WorkerMessage {
         fence: Option<Lane>,
         /// The worker's clock at the emit that the fence precedes.
         clock_ms: Option<f64>,
+        /// The namespace of that emit. `None` stands for all.
+        ns: Option<String>,
     },
     Ready(Program),
     Cors {
@@ -164,6 +168,8 @@ pub enum WorkerMessage {
         /// True if the response also waits for the other workers' earlier changes.
         #[serde(default)]
         workers: bool,
+        /// The namespace of those changes. `None` stands for all.
+        ns: Option<String>,
     },
     Accept {
         socket: SocketId,

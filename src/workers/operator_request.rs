@@ -36,6 +36,18 @@ pub(crate) enum OperatorRequest {
     Disconnect { sid: Sid, reconnect: bool },
 }
 
+impl OperatorRequest {
+    /// `None` if the request can concern any namespace.
+    pub fn namespace(&self) -> Option<&Namespace> {
+        match self {
+            Self::Rooms { ns, .. } | Self::Memberships { ns, .. } => Some(ns),
+            Self::Emit(emit) | Self::CountReceivers(emit) => Some(&emit.ns),
+            Self::Sockets { filter, .. } => filter.ns.as_ref(),
+            Self::Census { .. } | Self::Disconnect { .. } => None,
+        }
+    }
+}
+
 /// Selects the sockets that meet all given conditions.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct SocketFilter {

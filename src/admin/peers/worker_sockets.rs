@@ -108,7 +108,7 @@ impl Routers {
 /// Returns this node's response, or `None` for a mutation while an upgrade in place is resuming clients, since they
 /// would miss it.
 pub(super) async fn respond_locally(node: &Node, request: &OperatorRequest) -> Option<JsonText> {
-    node.workers.sync_with_workers().await;
+    node.workers.sync_with_workers(request.namespace()).await;
     let is_change = matches!(request, OperatorRequest::Emit(_) | OperatorRequest::Disconnect { .. });
     if is_change && node.upgrade.is_resuming_clients() {
         return None;

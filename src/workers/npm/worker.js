@@ -9,6 +9,7 @@ const { Handshakes } = require("./clients/handshakes");
 const { Internals } = require("./clients/internals");
 const { within } = require("./common/wait");
 const { createAdapter } = require("./messaging/adapter");
+const { UsedNamespaces } = require("./messaging/namespaces");
 const { Outbox } = require("./messaging/outbox");
 const { Queries } = require("./messaging/queries");
 const { Selections } = require("./messaging/selections");
@@ -69,6 +70,7 @@ class Worker {
     this.cluster = new Cluster(settings, this);
     this.outbox = new Outbox(this.cluster);
     this.queries = new Queries(this);
+    this.namespaces = new UsedNamespaces(this);
     this.startup = new Startup(this, io);
     this.#installAdapter(io);
     /** The timer keeps the process alive until the worker has stopped. */
@@ -93,13 +95,14 @@ class Worker {
 
   askForClients() {
     this.isReady = true;
+    this.namespaces.checkMain();
     this.sendReady("all");
     this.#batch = new Batch(this);
   }
 
   /** @param {import("./messaging/outbox").Target} target */
   sendReady(target) {
-    this.outbox.send(target, this.#heartbeatMessage);
+    this.outbox.send(target, this.heartbeatMessage);
     this.outbox.send(target, { type: "ready", ...this.startup.identity() });
   }
 
@@ -133,6 +136,7 @@ class Worker {
       case "welcome":
         link.knowsCommit = Boolean(message.features?.includes("commit"));
         link.knowsFences = Boolean(message.features?.includes("fences"));
+        this.namespaces.announce(link);
         if (this.#recoveryMs > message.session_ttl_ms)
           this.settings.warn("maxDisconnectionDuration is longer than session.ttl of the nodes, which limits it");
         if (this.isReady && !this.isStopping) this.sendReady(link);
@@ -226,7 +230,7 @@ class Worker {
     });
   }
 
-  get #heartbeatMessage() {
+  get heartbeatMessage() {
     return { type: "heartbeat", checks_handshakes: this.isReady && hasAdmissionChecks(this) };
   }
 
@@ -278,7 +282,8 @@ class Worker {
   }
 
   #heartbeat() {
-    for (const link of this.cluster.links) link.heartbeat(this.#heartbeatMessage);
+    for (const link of this.cluster.links) link.heartbeat(this.heartbeatMessage);
+    this.namespaces.checkMain();
     this.handshakes.forgetExpired();
     this.serverEvents.forgetExpired();
     this.outbox.producer.heartbeat();

@@ -31,7 +31,7 @@ impl Router {
             ServerAck { worker: sender, id, partial, last_change } if sender == worker => {
                 return self.receive_probe_ack(worker, id, partial, last_change);
             }
-            Barrier { fence: Some(lane), clock_ms, .. } => return self.add_fence(worker, lane, clock_ms),
+            Barrier { fence: Some(lane), clock_ms, ns, .. } => return self.add_fence(worker, lane, clock_ms, ns),
             Propose { .. } => Lane::Proposals,
             _ => Lane::Messages,
         };
@@ -63,8 +63,11 @@ impl Router {
         let encode_payload =
             |offset: Option<String>| EncodedEvent::broadcast(&payload.json, &payload.attachments, offset.as_deref());
         match message {
-            Heartbeat { checks_handshakes, clock_ms } => self.with_link(worker, |link| {
+            Heartbeat { checks_handshakes, clock_ms, namespaces } => self.with_link(worker, |link| {
                 link.checks_handshakes = checks_handshakes;
+                if let Some(namespaces) = namespaces {
+                    link.namespaces = namespaces;
+                }
                 if let Some(reading) = clock_ms {
                     link.clock.convert(reading, Instant::now());
                 }
@@ -79,8 +82,8 @@ impl Router {
                 }
             }
             HandshakeChecked { id, refusal } => self.finish_handshake_check(worker, id, refusal),
-            Sync { id, workers: true } => self.sync_with_other_workers(worker, id),
-            Sync { id, workers: false } => {
+            Sync { id, workers: true, ns } => self.sync_with_other_workers(worker, id, ns),
+            Sync { id, workers: false, .. } => {
                 self.with_link(worker, |link| link.syncs.push(id));
                 self.respond_to_syncs();
             }

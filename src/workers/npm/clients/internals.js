@@ -116,6 +116,11 @@ function whileListed(socket, action) {
   }
 }
 
+/** @param {import("socket.io").Namespace} nsp */
+function listensForConnections(nsp) {
+  return nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0;
+}
+
 /** @param {object} object @param {Set<string>} builtIn @returns {[string, unknown][]} */
 function addedProperties(object, builtIn) {
   /** @type {[string, unknown][]} */
@@ -301,7 +306,27 @@ class Internals {
   }
 
   hasConnectionListener() {
-    return this.#namespaces.some((nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0);
+    return this.#namespaces.some(listensForConnections);
+  }
+
+  servesMainNamespace() {
+    return listensForConnections(this.#io.sockets) || this.#io.sockets._fns.length > 0;
+  }
+
+  /**
+   * Calls a function with the matcher of each parent of dynamic namespaces, now and whenever the program adds one.
+   * @param {(matcher: RegExp | Function) => void} callback
+   */
+  onParentNamespace(callback) {
+    const io = this.#io;
+    // socket.io wraps each regular expression in a function, and 4.6.0 keeps only that.
+    const patterns = new Map(Array.from(io.parentNamespacesFromRegExp ?? [], ([pattern, nsp]) => [nsp, pattern]));
+    for (const [matcher, nsp] of io.parentNsps) callback(patterns.get(nsp) ?? matcher);
+    const { of } = io;
+    io.of = (/** @type {unknown} */ name, /** @type {unknown} */ listener) => {
+      if (typeof name === "function" || name instanceof RegExp) callback(name);
+      return of.call(io, name, listener);
+    };
   }
 
   /** True if some namespace has middleware that a recovered or moved socket bypasses. */

@@ -15,7 +15,7 @@ const BY_SID = "\0sids";
 
 /** @param {import("../worker").Worker} worker @returns {typeof import("socket.io-adapter").Adapter} */
 function createAdapter(worker) {
-  const { bindings, internals, outbox, currentRerun } = worker;
+  const { bindings, internals, namespaces, outbox, currentRerun } = worker;
 
   /**
    * Returns false if a rerun changes the rooms of another client.
@@ -62,6 +62,7 @@ function createAdapter(worker) {
       super(nsp);
       // A name with half a surrogate pair would make a frame invalid.
       this.#ns = Buffer.from(nsp.name).toString();
+      if (this.#ns !== "/") namespaces.add(this.#ns);
       internals.adoptNamespace(nsp, () => worker.startup.checkRecovery());
       if (nsp.adapter?.eventNames?.().some((name) => String(name).endsWith("-room"))) {
         worker.settings.warn(
@@ -90,6 +91,7 @@ function createAdapter(worker) {
 
     /** @param {string} sid @param {Set<string>} rooms */
     addAll(sid, rooms) {
+      namespaces.add(this.#ns);
       if (changeRooms(sid, rooms, true)) this.#silently(isReplayed(sid), () => super.addAll(sid, rooms));
     }
 
@@ -150,7 +152,7 @@ function createAdapter(worker) {
       if (!to) return void report(0);
       this.#notifyOutgoing(packet, options);
       const message = { type: "broadcast", to, volatile: options.flags?.volatile };
-      if (outbox.needsFence) outbox.fence();
+      if (outbox.needsFence) outbox.fence(to.ns);
       worker.collectAcks(message, packet.data, options.flags?.timeout ?? 0, onAck, report);
     }
 
@@ -247,6 +249,7 @@ function createAdapter(worker) {
      * @param {Epoch[]} own
      */
     #selectOthers({ rooms, except = new Set() }, own) {
+      namespaces.add(this.#ns);
       return {
         ns: this.#ns,
         rooms: encodeRooms(rooms),

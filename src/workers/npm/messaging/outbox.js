@@ -17,7 +17,7 @@ const { Removals } = require("./removals");
 
 /** @import { Message, Payload } from "../nodes/frame" */
 /** @import { Epoch } from "../clients/generations" */
-/** @import { Link } from "../nodes/link" */
+/** @import { Fence, Link } from "../nodes/link" */
 /** @typedef {Link | "all"} Target */
 /**
  * `own` has the sockets that the caller has handled itself.
@@ -120,10 +120,13 @@ class Outbox {
     return !this.isInClientEvent || this.#hasChangedRooms;
   }
 
-  /** Makes the nodes handle later messages after the changes that other workers have made so far. */
-  fence() {
-    const now = performance.now();
-    this.enqueue(() => this.#sendFences(now));
+  /**
+   * Makes the nodes handle later messages after the changes that other workers have made in a namespace so far.
+   * @param {string} ns
+   */
+  fence(ns) {
+    const fence = { ns, emittedAt: performance.now() };
+    this.enqueue(() => this.#sendFences(fence));
   }
 
   /**
@@ -206,18 +209,18 @@ class Outbox {
         "moim: 256 MiB of events are waiting for the cluster, so no more can be emitted. See moim status",
       );
     }
-    const fencedAt = isFenced ? performance.now() : undefined;
+    const fence = isFenced ? { ns: to.ns, emittedAt: performance.now() } : undefined;
     this.enqueue(() => {
       if (volatile || !this.usesLog) {
-        if (fencedAt) this.#sendFences(fencedAt);
+        if (fence) this.#sendFences(fence);
         return this.#write("all", encodeFrame({ type: "broadcast", to, volatile }, payload));
       }
       const names = roomBytes(to.rooms) + roomBytes(to.except);
       const bytes = payload.attachments.reduce((sum, one) => sum + one.length, names + Buffer.byteLength(payload.json));
-      if (bytes <= OPERATION_BYTES_MAX) return this.producer.propose({ type: "broadcast", to }, payload, fencedAt);
+      if (bytes <= OPERATION_BYTES_MAX) return this.producer.propose({ type: "broadcast", to }, payload, fence);
       // The log gets an empty placeholder, so that a client which misses the event does not count as recovered.
       const placeholderTo = names <= OPERATION_BYTES_MAX ? to : { ...to, rooms: [], except: [] };
-      this.producer.propose({ type: "broadcast", to: placeholderTo }, undefined, fencedAt);
+      this.producer.propose({ type: "broadcast", to: placeholderTo }, undefined, fence);
       this.#write("all", encodeFrame({ type: "broadcast", to, offset: true }, payload));
       return within(Promise.all(this.#request("all", { type: "sync" })), REQUEST_TIMEOUT_MS);
     }, to);
@@ -282,7 +285,7 @@ class Outbox {
    */
   changeRooms(to, rooms, join) {
     const call = ++this.#calls;
-    if (this.needsFence) this.fence();
+    if (this.needsFence) this.fence(to.ns);
     this.enqueue(() => {
       const changes = this.#request("all", { type: "change_rooms", to, rooms, join, call, epochs: true }).map(
         async (response) => {
@@ -297,7 +300,7 @@ class Outbox {
 
   /** @param {Selection} to @param {boolean} close */
   disconnectSockets(to, close) {
-    if (this.needsFence) this.fence();
+    if (this.needsFence) this.fence(to.ns);
     this.send("all", { type: "disconnect_sockets", to, close, call: ++this.#calls });
   }
 
@@ -323,9 +326,9 @@ class Outbox {
     for (const rooms of batches) this.producer.propose({ type: "rooms", sid, generation, rooms, join });
   }
 
-  /** @param {number} emittedAt */
-  #sendFences(emittedAt) {
-    for (const link of this.#cluster.links) link.sendFence("messages", emittedAt, this.producer.sequence);
+  /** @param {Fence} fence */
+  #sendFences(fence) {
+    for (const link of this.#cluster.links) link.sendFence("messages", fence, this.producer.sequence);
   }
 
   /** @param {Target} target */

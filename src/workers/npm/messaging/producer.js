@@ -4,7 +4,7 @@
 
 const { FrameReader, encodeFrame } = require("../nodes/frame");
 
-/** @import { Link } from "../nodes/link" */
+/** @import { Fence, Link } from "../nodes/link" */
 
 /** Limits of the operations in flight. They keep a burst from filling the node's proposal queue. */
 const WINDOW_OPERATIONS = 4096;
@@ -21,7 +21,7 @@ class Producer {
   #frames = new Map();
   #sent = 0;
   #bytesInFlight = 0;
-  /** The time of each unconfirmed emit that needs a fence, by its number. @type {Map<number, number>} */
+  /** The fence of each unconfirmed emit that needs one, by its number. @type {Map<number, Fence>} */
   #fences = new Map();
   /** The first unconfirmed number at the last heartbeat, or 0. */
   #awaited = 0;
@@ -44,15 +44,15 @@ class Producer {
   /**
    * @param {import("../nodes/frame").Message} operation
    * @param {import("../nodes/frame").Payload} [payload]
-   * @param {number} [fencedAt] The time of an emit that needs a fence.
+   * @param {Fence} [fence]
    */
-  propose(operation, payload, fencedAt) {
+  propose(operation, payload, fence) {
     const frame = encodeFrame(
       { type: "propose", sequence: this.sequence + 1, confirmed: this.confirmed, operation },
       payload,
     );
     this.#frames.set(++this.sequence, frame);
-    if (fencedAt) this.#fences.set(this.sequence, fencedAt);
+    if (fence) this.#fences.set(this.sequence, fence);
     if (operation.type !== "broadcast") this.lastChange = this.sequence;
     this.unconfirmedBytes += frame.length;
     this.#fillWindow();

@@ -38,7 +38,7 @@ class Queries {
     /** @type {unknown[]} */
     const responses = await new Promise((resolve) => {
       const sendInOrder = () => {
-        outbox.fence();
+        outbox.fence(message.to.ns);
         outbox.enqueue(
           () => resolve(Promise.all(cluster.links.map((link) => outbox.queryNow(link, message)))),
           message.to,
@@ -47,7 +47,7 @@ class Queries {
       if (!hasPeers || !cluster.links.every((link) => link.knowsFences)) return sendInOrder();
       this.#waiting.add(sendInOrder);
       outbox.enqueue(() => {
-        void this.#syncWithWorkers().then((links) => {
+        void this.#syncWithWorkers(message.to.ns).then((links) => {
           if (this.#waiting.delete(sendInOrder)) resolve(this.#read(links, message));
         });
       });
@@ -67,11 +67,12 @@ class Queries {
     else void Promise.all(this.#reads).then(nextTurn).then(action);
   }
 
-  /** Resolves to the links whose nodes have responded. */
-  async #syncWithWorkers() {
+  /** Resolves to the links whose nodes have responded. @param {string} ns */
+  async #syncWithWorkers(ns) {
     const { cluster, outbox } = this.#worker;
     const { links } = cluster;
-    const responses = await Promise.all(links.map((link) => outbox.queryNow(link, { type: "sync", workers: true })));
+    const sync = { type: "sync", workers: true, ns };
+    const responses = await Promise.all(links.map((link) => outbox.queryNow(link, sync)));
     return links.filter((_, index) => responses[index] !== undefined);
   }
 

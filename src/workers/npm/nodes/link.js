@@ -23,6 +23,7 @@ const { inbox } = require("./inbox");
  * }} NodeStatus
  */
 /** @typedef {"proposals" | "messages"} Lane */
+/** @typedef {{ ns: string, emittedAt: number }} Fence */
 /**
  * @typedef {{
  *   onMessage(link: Link, message: Message, payload: Payload): void,
@@ -45,7 +46,7 @@ const SILENT_HEARTBEATS_MAX = 10;
 const PAUSED_HEARTBEATS_MAX = 30;
 /** Time without a heartbeat after which a node gives this worker up. */
 const WORKER_SILENCE_MS = 20_000;
-/** Emits within this time share a fence. No signal from another process is faster. */
+/** Emits to one namespace within this time share a fence. No signal from another process is faster. */
 const SHARED_FENCE_MS = 0.05;
 
 class Link {
@@ -74,7 +75,7 @@ class Link {
   #lastWriteBytes = 0;
   #unhandledBytes = 0;
   #barrier = 0;
-  /** The time of each lane's last fence among the unsent frames. @type {Map<Lane, number>} */
+  /** Each lane's last fence among the unsent frames. @type {Map<Lane, Fence>} */
   #unsentFences = new Map();
   #silence = 0;
   #heartbeatAt = performance.now();
@@ -128,12 +129,14 @@ class Link {
   /**
    * Makes the node handle later frames after the changes that other workers have made so far.
    * @param {Lane} lane
-   * @param {number} emittedAt
+   * @param {Fence} fence
    */
-  sendFence(lane, emittedAt, after = 0) {
-    if (!this.knowsFences || emittedAt - this.#unsentFences.get(lane) < SHARED_FENCE_MS) return;
-    this.#unsentFences.set(lane, emittedAt);
-    this.send(encodeFrame({ type: "barrier", sequence: 0, fence: lane, clock_ms: emittedAt }), after);
+  sendFence(lane, fence, after = 0) {
+    const { ns, emittedAt } = fence;
+    const last = this.#unsentFences.get(lane);
+    if (!this.knowsFences || (last?.ns === ns && emittedAt - last.emittedAt < SHARED_FENCE_MS)) return;
+    this.#unsentFences.set(lane, fence);
+    this.send(encodeFrame({ type: "barrier", sequence: 0, fence: lane, clock_ms: emittedAt, ns }), after);
   }
 
   /**
