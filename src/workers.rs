@@ -51,7 +51,7 @@ use std::{
     mem,
     pin::pin,
     sync::{Arc, OnceLock},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use moim_raft::{
@@ -71,12 +71,16 @@ use self::{
 };
 use crate::{
     config::FullConfig,
+    limits::rate::{RateLimit, RateMeter},
     peer::JsonText,
     session::{Sessions, effect_consumer::EffectConsumer, seat::Seat},
 };
 
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The rounds of probes for fences. A round costs about as much CPU time as delivering an event, so beyond this rate,
+/// fences wait to share one.
+const PROBE_RATE: RateLimit = RateLimit { per_second: 500, burst: 50 };
 
 /// The workers of this node, and their clients.
 pub(crate) struct Workers {
@@ -164,17 +168,18 @@ impl Workers {
         }
     }
 
-    /// Probes at once after a quiet period, and at a limited rate otherwise. Never returns.
+    /// Probes at once, unless that exceeds [`PROBE_RATE`]. Never returns.
     async fn probe_for_fences(&self) {
         let needs_probes = self.router().needs_probes.clone();
+        let rounds = RateMeter::default();
         loop {
             needs_probes.notified().await;
-            let interval = {
-                let mut router = self.router();
-                router.probe_for_fences();
-                router.fence_probe_interval()
-            };
-            sleep(interval).await;
+            self.router().probe_for_fences();
+            let delay = rounds.spend_and_get_delay(1, PROBE_RATE, Duration::MAX, Instant::now()).unwrap_or_default();
+            // Even a sleep of zero lasts until the timer's next millisecond.
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
         }
     }
 

@@ -28,11 +28,6 @@ use crate::{
     },
 };
 
-/// The shortest interval between probes for fences. It trades the latency of emits for CPU time: a round of probes
-/// costs about as much as delivering an event, and all fences of an interval share one.
-const PROBE_INTERVAL: Duration = Duration::from_millis(10);
-/// The interval with recovery. It is shorter because only the leader gets most fences, so a round costs less.
-const PROBE_INTERVAL_WITH_RECOVERY: Duration = Duration::from_millis(3);
 /// The timeout of a fence. It bounds the delay that a worker with a blocked event loop causes for all clients.
 const FENCE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The timeout of a query. It must be shorter than the timeout of the admin API's requests to other nodes.
@@ -117,10 +112,6 @@ impl Router {
         if self.tables.links.values().any(|link| link.probes.needs_probe()) {
             self.needs_probes.notify_one();
         }
-    }
-
-    pub fn fence_probe_interval(&self) -> Duration {
-        if self.has_recovery() { PROBE_INTERVAL_WITH_RECOVERY } else { PROBE_INTERVAL }
     }
 
     pub fn has_recovery(&self) -> bool {
