@@ -10,8 +10,13 @@
 // - they are back within `allowed_s`: three times the CPU time that their first connects cost in all processes, per core, plus one
 //   backoff.
 //
+// The health checks that count are those of an *observer*, a second HAProxy without clients. The balancer shares its cores with the
+// crowd, so it can take more than its connect timeout to send a check, which then fails however fast the node is.
+//
 // MOIM_BIN names the moim to measure, and MOIM_TEST_RELEASES the folder of the release.
+import { mkdtempSync } from "node:fs";
 import { availableParallelism } from "node:os";
+import { join } from "node:path";
 import { Authority } from "../deploy/support/certificates.mjs";
 import { Backend } from "../harness/backend.mjs";
 import { BIN, Cluster } from "../harness/cluster.mjs";
@@ -135,17 +140,22 @@ async function startSystem(scenario, transports, cleanups) {
   const programs = await Promise.all(Array.from({ length: workers }, () => app.start("crowd", config)));
   const haproxy = await Haproxy.start(cluster, balancer);
   cleanups.push(() => haproxy.close());
+  const observer = await Haproxy.start(
+    { nodes: cluster.nodes, folder: mkdtempSync(join(cluster.folder, "observer")) },
+    balancer,
+  );
+  cleanups.push(() => observer.close());
   const tlsClient = isTls ? await startTlsClient(cluster.folder, haproxy.port) : undefined;
   cleanups.push(() => tlsClient?.child.kill());
 
   const crowd = new SplitCrowd({ url: (tlsClient ?? haproxy).url, clients, senders: rooms, rooms, key, transports });
   cleanups.push(() => crowd.close());
   const children = [...cluster.nodes, ...programs, haproxy, tlsClient].filter(Boolean).map(({ child }) => child);
-  return { cluster, haproxy, clients, rooms, crowd, processes: [...crowd.processes, ...children] };
+  return { cluster, haproxy, observer, clients, rooms, crowd, processes: [...crowd.processes, ...children] };
 }
 
 async function measure(system, { fault = killFollower, workers }) {
-  const { cluster, haproxy, clients, rooms, crowd, processes } = system;
+  const { cluster, haproxy, observer, clients, rooms, crowd, processes } = system;
   const count = (name) => crowd.count(name);
   const cpuMs = (measured) => sum(measured.map(processorTime));
   const cpuBefore = cpuMs(processes);
@@ -185,7 +195,8 @@ async function measure(system, { fault = killFollower, workers }) {
     allowed_s: round(allowedMs / 1000, 1),
     recovery_to_allowed: round(recoveryMs / allowedMs, 2),
     bystanders: (await count("disconnected")) - affected,
-    failed_checks: await haproxy.failedChecks(survivors),
+    failed_checks: await observer.failedChecks(survivors),
+    failed_at_balancer: await haproxy.failedChecks(survivors),
     not_recovered: await count("notRecovered"),
     failed_sends: failedSends,
     // The workers' app does not deduplicate retries, so its duplicates are not moim's.
