@@ -1,10 +1,11 @@
 // Three workers behind three nodes, beside the same program on three servers with Redis, under 1,000 stock clients each.
 // Needs redis-server. With recovery, the peer has the redis-streams adapter, and Redis syncs every write as moim does.
 // `deploys` measures only moim: the deploy of one worker and of three, under 1,000 and 10,000 clients.
+// `await` compares an emit after an `await`, which waits for the other workers, with one in the listener.
 //
-//     MOIM_BIN=target/release/moim node tests/clients/bench/workers.mjs [plain|recovery|deploys]
+//     MOIM_BIN=target/release/moim node tests/clients/bench/workers.mjs [plain|recovery|deploys|await]
 import { CommandLine } from "./command_line.mjs";
-import { RATES, compareWithRedis, measureDeploy } from "./workers_stack.mjs";
+import { RATES, compareWithRedis, measureAwait, measureDeploy } from "./workers_stack.mjs";
 
 function printRow(name, [ours, theirs]) {
   const cells = [ours, theirs, ours / theirs].map((value) =>
@@ -54,5 +55,15 @@ async function measureDeploys() {
   }
 }
 
-const MODES = { plain: compare, recovery: compare, deploys: measureDeploys };
+async function measureAwaits() {
+  console.log("== await".padEnd(36) + ["await", "listener", "ratio"].map((name) => name.padStart(10)).join(""));
+  for (const programCount of [2, 3]) {
+    for (const recovery of [false, true]) {
+      const { inListener, afterAwait } = await measureAwait({ recovery, size: { clientCount: 300, programCount } });
+      printRow(`${programCount} workers${recovery ? ", recovery" : ""}: p50 ms`, [afterAwait, inListener]);
+    }
+  }
+}
+
+const MODES = { plain: compare, recovery: compare, deploys: measureDeploys, await: measureAwaits };
 for (const mode of new CommandLine({}).choose("mode", MODES)) await MODES[mode](mode);

@@ -1,6 +1,7 @@
 // The chat of `workers.mjs`. It uses Redis if REDIS_URL is set, and moim otherwise.
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { setImmediate } from "node:timers/promises";
 import { Server } from "socket.io";
 import { closeGradually } from "./close_gradually.mjs";
 
@@ -31,6 +32,12 @@ io.on("connection", (socket) => {
     socket.join(rooms);
     socket.emit("joined");
   });
-  socket.on("say", (room, message) => io.to(room).emit("said", { ...message, user: socket.data.user }));
+  const say = (room, message) => io.to(room).emit("said", { ...message, user: socket.data.user });
+  socket.on("say", say);
+  socket.on("store", async (room, message) => {
+    // The wait stands for a database query.
+    await setImmediate();
+    say(room, message);
+  });
 });
 server.listen(PORT, "127.0.0.1");

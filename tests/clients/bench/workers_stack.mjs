@@ -73,7 +73,7 @@ class Stack {
   }
 
   /// Sends at a fixed rate during an action.
-  async measure(size, action) {
+  async measure(size, action, event = "say") {
     const cpu = () => sum([...this.services, ...this.programs].map(processorTime));
     const [began, first, cpuBefore] = [performance.now(), this.sent, cpu()];
     // Only the members of full rooms send.
@@ -82,7 +82,7 @@ class Stack {
     const timer = setInterval(() => {
       while (this.sent - first < ((performance.now() - began) * this.rates[size]) / 1000) {
         const n = (++this.sent * 7) % senders;
-        this.clients[n].emit("say", roomOf(n, size), { id: this.sent, at: performance.now(), text: "x".repeat(100) });
+        this.clients[n].emit(event, roomOf(n, size), { id: this.sent, at: performance.now(), text: "x".repeat(100) });
       }
     }, 1);
     await action();
@@ -178,6 +178,19 @@ export async function withWorkers({ recovery, size }, work) {
     stack.stop();
     await cluster.destroy();
   }
+}
+
+/** Returns the median delivery times of an emit in the listener and of one after an `await`, in rooms of 6. */
+export function measureAwait({ recovery, size, rounds = ROUNDS }) {
+  return withWorkers({ recovery, size }, async (stack) => {
+    // The events take turns, so that both meet the same machine. The first round warms them up.
+    const samples = { say: [], store: [] };
+    for (let round = 0; round <= rounds; round++) {
+      for (const [event, times] of Object.entries(samples))
+        times.push((await stack.measure(6, () => sleep(ROUND_MS), event)).p50);
+    }
+    return { inListener: median(samples.say.slice(1)), afterAwait: median(samples.store.slice(1)) };
+  });
 }
 
 export function measureDeploy(recovery, size) {

@@ -1,5 +1,5 @@
 // Compares one Socket.IO program as three workers behind moim and as three servers with a Redis adapter.
-import { compareWithRedis } from "../workers_stack.mjs";
+import { RATES, compareWithRedis, measureAwait } from "../workers_stack.mjs";
 import { count, figure } from "./markdown.mjs";
 
 const ROOM_MEMBERS = 6;
@@ -33,5 +33,12 @@ export const workers = {
       sides.push(...(await compareWithRedis({ recovery, clientCount, rounds, rates: { [ROOM_MEMBERS]: RATE } })));
     }
     for (const [label, cell] of Object.entries(ROWS)) addRow(label, ...sides.map(cell));
+
+    const ratios = [];
+    for (const recovery of [false, true]) {
+      const { inListener, afterAwait } = await measureAwait({ recovery, size: { clientCount }, rounds });
+      ratios.push((afterAwait / inListener).toFixed(2), "n/a");
+    }
+    addRow(`Emit after an \`await\`, ${RATES[ROOM_MEMBERS]} events/s: ratio to one in the listener`, ...ratios);
   },
 };
