@@ -48,9 +48,9 @@ const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
 const LATE_ADMIN_REQUESTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the requests and WebSocket probes in flight when the upgrade begins. Everyone is served meanwhile.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Timeout for an operator's upgrade request. It includes the paused clients' last commits.
-pub const UPGRADE_START_TIMEOUT: Duration =
-    IN_FLIGHT_TIMEOUT.saturating_add(APP_WORK_TIMEOUT).saturating_add(UPGRADE_COMMIT_TIMEOUT);
+/// Timeout for an operator's upgrade request. An upgrade that takes longer to pause its clients is abandoned, because
+/// the operator has then been told of a failure.
+pub const UPGRADE_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -114,6 +114,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         program: &UpgradableProgram,
         listener: Arc<TcpListener>,
     ) -> Result<Self, UpgradeRefused> {
+        let requested_at = Instant::now();
         node.upgrade.wait_until_resumed().await;
         let resume_admin_port = node.upgrade.admin_port.wind_down();
         let (webhook_pause, admin_requests, ()) = tokio::join!(
@@ -185,7 +186,7 @@ impl<'a> NodePausedForUpgrade<'a> {
 
         // If the quorum was lost meanwhile, no command would complete and the successor could not resume the clients.
         ensure_ready_for_upgrade(node)?;
-        if paused.is_too_slow() {
+        if paused.is_too_slow() || requested_at.elapsed() >= UPGRADE_START_TIMEOUT {
             return Err(upgrade_too_slow_error());
         }
         Ok(paused)
