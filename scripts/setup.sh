@@ -34,7 +34,7 @@ ip              | iproute2                                    | faults of hosts
 nft             | nftables                                    | faults of hosts
 unshare         | util-linux                                  | faults of hosts
 curl            | curl                                        | commands of the manual
-jq              | jq                                          | import recipes in the manual
+jq              | jq                                          | recipes in the manual
 '
 TOOLS=$PWD/target/tools
 MAY_USE_SUDO=1

@@ -280,12 +280,12 @@ test(
 async function refresh(fleet, group) {
   const addresses = () => fleet.running.map(({ admin }) => `127.0.0.1:${admin}`).join();
   const script = `
-    moim() { "$MOIM_BIN" "$@" >&2; }
+    moim() { if [ "$2" = --json ]; then "$MOIM_BIN" "$@"; else "$MOIM_BIN" "$@" >&2; fi; }
     replace_instance() { echo replace "$1"; read -r MOIM_NODES; }
     sleep() { echo pause; read -r MOIM_NODES; }
     ${codeTitled(["operate/replace-machines.md"], "refresh.sh")}`;
   const env = { ...process.env, MOIM_BIN: BIN, MOIM_NODES: addresses() };
-  const shell = spawn("sh", ["-c", script, "refresh.sh", ...namesOf(fleet.running)], { env });
+  const shell = spawn("sh", ["-c", script], { env });
   const ended = Promise.all([once(shell, "exit"), text(shell.stderr)]);
   try {
     for await (const line of createInterface(shell.stdout)) {
@@ -320,11 +320,18 @@ test(
     });
     await areOldEnough(cluster, fleet.running[0]);
 
-    await step("a bad image", async () => {
+    await step("a bad image, although the first machine has no client to try it", async () => {
+      const [empty] = fleet.running;
+      await moim(["drain", empty.name, ...adminOf(empty)]);
+      await moim(["undrain", empty.name, ...adminOf(empty)]);
+      await eventually("the others serve everyone", () =>
+        clients.every((client) => isServed(client) && client.last.node !== empty.name),
+      );
+
       const { code, output } = await refresh(fleet, groupWith({ "jwt-issuer": "typo" }));
       assert.equal(code, 1, output);
       assert.match(output, /on node4, \d+ of \d+ known users were refused \(cause: issuer\)/);
-      assert.deepEqual(namesOf(fleet.running), ["node2", "node3", "node4"]);
+      assert.match(namesOf(fleet.running).join(), /^node1,node[23],node4$/);
       assert.ok(clients.every(isServed));
     });
 
