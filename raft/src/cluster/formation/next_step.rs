@@ -168,7 +168,7 @@ fn formation_wait_message(what: &str, seen: &FormationProbeResults) -> String {
 
 pub(super) fn waiting_for_founder_message(cluster: &str, founder: NodeId, seen: &FormationProbeResults) -> String {
     match seen.nodes.get(&founder) {
-        Some(node) => format!("waiting for {} to form cluster {cluster}", node.peer),
+        Some(node) => format!("waiting for {} to form cluster {cluster}; its log says what it waits for", node.peer),
         None => format!(
             "{} (this node has agreed to its cluster {cluster}; if the data of that node is permanently lost, empty \
              this node's data directory, which holds nothing yet)",
