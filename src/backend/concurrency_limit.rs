@@ -5,8 +5,8 @@
 //! complete in time (Little's law). A backend that responds well within the timeout gets the maximum after one round
 //! trip.
 //!
-//! **A queue is assumed only while all slots are taken.** A queue at the backend fills them, because its responses
-//! prove less and less. Requests that are slow because of their own data leave slots free, and so change nothing.
+//! **A queue at the backend takes all slots,** because its responses prove less and less. Requests that are slow
+//! because of their own data leave slots free, and so are not taken for a queue.
 //!
 //! **The limit** stays at its maximum until all slots are taken and most responses are late. It then falls to what the
 //! backend completes for this node in half a timeout, and grows again with timely responses. Each node sees the queue

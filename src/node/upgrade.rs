@@ -17,7 +17,7 @@
 //!   count as played, so the successor plays it again.
 //! - Afterwards, every client can do exactly what it could do after a restart (`config::open_connections`).
 //! - A client that cannot be paused in time is disconnected, and recovers as after any restart.
-//! - The predecessor either finishes the application's handlers and requests and the [admin requests](admin_port), or
+//! - The predecessor either finishes the application's handlers and requests and the admin requests (`admin_port`), or
 //!   refuses the upgrade.
 //!
 //! Clients in namespaces with application handlers are kept only if the application opts in. WebSockets whose TLS
