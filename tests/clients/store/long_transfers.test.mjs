@@ -10,7 +10,6 @@ import { adminOf, moim } from "../harness/cli.mjs";
 import { BIN, withCluster } from "../harness/cluster.mjs";
 import { spawnGuarded } from "../harness/guard.mjs";
 import { http } from "../harness/http.mjs";
-import { upgrade } from "../harness/in_place.mjs";
 import { startLearner } from "../harness/learner.mjs";
 import { freePort } from "../harness/ports.mjs";
 import { Proxy } from "../harness/proxy.mjs";
@@ -50,7 +49,7 @@ test(
     const mib = 20;
     await store(leader, mib);
 
-    await step("a backup outlasts a restart and an upgrade in place of its node", async () => {
+    await step("a backup outlasts a restart of its node, and postpones an upgrade in place", async () => {
       const proxy = await Proxy.start({ target: node.admin });
       cleanup(() => proxy.close());
       const link = proxy.link();
@@ -73,11 +72,14 @@ test(
       holdMidway();
       node.start();
       await isHeld();
-      await upgrade(node);
+      await eventually("an upgrade is refused because of the backup", async () => {
+        const response = await http(node.admin, `/v1/nodes/${node.name}/upgrade`, { method: "POST" });
+        return /sending a backup/.test(response.text);
+      });
       link.heal();
 
       assert.equal((await backup.exit).code, 0, printed());
-      assert.equal(printed().match(/the download was interrupted/g).length, 2, printed());
+      assert.equal(printed().match(/the download was interrupted/g).length, 1, printed());
       assert.match(printed(), /^downloading: [\d.]+ [KM]iB$/m);
       assert.match(printed(), new RegExp(`contains ${mib} rooms, 0 memberships, ${mib * MESSAGES_PER_MIB} messages`));
     });
