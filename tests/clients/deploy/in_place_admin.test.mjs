@@ -8,7 +8,7 @@ import secure from "node:https";
 import { connect } from "node:net";
 import { json, text } from "node:stream/consumers";
 import { connect as connectTls } from "node:tls";
-import { withConfiguredNodes } from "./changed_settings/configured_node.mjs";
+import { withConfiguredNodes, withSearchBackend } from "./changed_settings/configured_node.mjs";
 import { Authority } from "./support/certificates.mjs";
 import { EXIT } from "./support/command.mjs";
 import { address } from "./support/deployment.mjs";
@@ -20,7 +20,7 @@ import { AT_REST, ask, stayed, upgrade } from "../harness/in_place.mjs";
 import { skipWithout } from "../harness/installed.mjs";
 import { freePort } from "../harness/ports.mjs";
 import { listed, skipWithoutRelease, unpack } from "../harness/releases.mjs";
-import { ALLOW, SignedBackend, gate } from "../harness/signed_backend.mjs";
+import { ALLOW, gate } from "../harness/signed_backend.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const SETTINGS = { "history.size": 100_000 };
@@ -189,23 +189,13 @@ test(
 
 test(
   "a backend can call the admin API while it handles the last event before the pause",
-  withConfiguredNodes({ start: false }, async ({ cluster, nodes: [node], cleanup }) => {
-    const backend = await SignedBackend.start(cluster.folder);
-    cleanup(() => backend.close());
+  withSearchBackend(async ({ node, backend }) => {
     const mayPost = gate();
     backend.forward = async () => {
       await mayPost;
       await http(node.admin, "/v1/rooms/lobby/messages", { method: "POST", body: { text: "found" } });
       return ALLOW;
     };
-    node.configure({
-      "backend.url": backend.url,
-      "backend.forward": ["search"],
-      "backend.secret-file": [backend.secretFile],
-      "hook.timeout": "1m",
-    });
-    node.start();
-    await node.ready();
     const client = await Client.ready(node.url, { user: "ada" });
     const ack = client.request("search", {});
     await eventually("the event reaches the backend", () => backend.requests.length > 0);

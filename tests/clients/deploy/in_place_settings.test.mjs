@@ -4,7 +4,7 @@ import test from "node:test";
 import assert from "node:assert/strict";
 import { existsSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { withConfiguredNodes } from "./changed_settings/configured_node.mjs";
+import { withConfiguredNodes, withSearchBackend } from "./changed_settings/configured_node.mjs";
 import { EXIT } from "./support/command.mjs";
 import { address } from "./support/deployment.mjs";
 import { JWT, SigningKey, deadUrl } from "./support/services.mjs";
@@ -18,7 +18,7 @@ import { freePort } from "../harness/ports.mjs";
 import { BUILT } from "../harness/program.mjs";
 import { Proxy, firstBytes } from "../harness/proxy.mjs";
 import { releases, sampleOf, skipWithoutRelease, unpack } from "../harness/releases.mjs";
-import { ALLOW, SignedBackend, gate } from "../harness/signed_backend.mjs";
+import { ALLOW, gate } from "../harness/signed_backend.mjs";
 import { eventually } from "../harness/wait.mjs";
 import { Player } from "../library/parity/clients.mjs";
 import { Application, range } from "../workers/support/harness.mjs";
@@ -96,19 +96,9 @@ test(
 
 test(
   "a client whose request still runs at its turn gets the ack first",
-  withConfiguredNodes({ start: false }, async ({ cluster, nodes: [node], cleanup }) => {
-    const backend = await SignedBackend.start(cluster.folder);
-    cleanup(() => backend.close());
+  withSearchBackend(async ({ node, backend }) => {
     const responses = gate();
     backend.forward = () => responses.then(() => ALLOW);
-    node.configure({
-      "backend.url": backend.url,
-      "backend.forward": ["search"],
-      "backend.secret-file": [backend.secretFile],
-      "hook.timeout": "1m",
-    });
-    node.start();
-    await node.ready();
     const [idle, busy] = [await connect(node, 6), await connect(node, 6)];
     const command = node.reload({ can: ["read"], "drain.window": "3s" });
     await upgradedOf(node);

@@ -9,6 +9,7 @@ import { Command } from "../support/command.mjs";
 import { address } from "../support/deployment.mjs";
 import { SupervisedNode } from "../support/supervised_node.mjs";
 import { BIN, withCluster } from "../../harness/cluster.mjs";
+import { SignedBackend } from "../../harness/signed_backend.mjs";
 import { PATIENCE, eventually } from "../../harness/wait.mjs";
 
 /// No test here cuts a node off, so a stall of a busy machine must not count as that.
@@ -93,5 +94,22 @@ export function withConfiguredNodes({ nodes = 1, settings = {}, start = true }, 
       await cluster.allReady();
     }
     await body({ ...given, nodes: cluster.nodes });
+  });
+}
+
+/// A test body that gets one running `node`, and the `backend` to which it forwards `search`.
+export function withSearchBackend(body) {
+  return withConfiguredNodes({ start: false }, async ({ cluster, nodes: [node], cleanup }) => {
+    const backend = await SignedBackend.start(cluster.folder);
+    cleanup(() => backend.close());
+    node.configure({
+      "backend.url": backend.url,
+      "backend.forward": ["search"],
+      "backend.secret-file": [backend.secretFile],
+      "hook.timeout": "1m",
+    });
+    node.start();
+    await node.ready();
+    await body({ node, backend });
   });
 }
