@@ -72,7 +72,7 @@ pub enum SenderClass {
 
 pub struct SlotCounts {
     pub total: usize,
-    /// How many of them suspects may take.
+    /// The part of `total` that suspects may take.
     pub suspects: usize,
 }
 
@@ -243,8 +243,8 @@ impl ConcurrencyLimit {
         request.state
     }
 
-    /// How many timeouts a request may go without progress. In a queue, other nodes' requests may be ahead of it, and
-    /// this node does not see their responses.
+    /// The number of timeouts that a request may go without progress. In a queue, other nodes' requests may be ahead of
+    /// it, and this node does not see their responses.
     fn timeouts_allowed(&self, id: RequestId, now: Instant) -> u32 {
         if !self.assumes_queue() {
             return 1;
@@ -324,9 +324,9 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// How many requests the backend can complete in time, at the rate at which it responded during this one. If the
-    /// request took long, that understates what a backend without a queue can do, so the responses of the last timeout
-    /// count as well.
+    /// The number of requests that the backend can complete in time, at the rate at which it responded during this one.
+    /// If the request took long, that understates what a backend without a queue can do, so the responses of the last
+    /// timeout count as well.
     fn capacity_shown_by(&self, answered: &Request, latency: Duration) -> usize {
         let rate = f64::from(answered.later_responses + 1) / latency.div_duration_f64(self.timeout);
         ((rate * TARGET_LATENCY).min(self.max) as usize).max(self.responses.len())

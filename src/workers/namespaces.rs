@@ -36,7 +36,7 @@ impl UsedNamespaces {
     }
 
     pub fn overlaps(&self, other: &Self) -> bool {
-        // Of two prefixes that overlap, the shorter one matches the text of the longer one.
+        // Two prefixes overlap if the shorter one matches the text of the longer one, so both directions are checked.
         self.0.iter().any(|entry| other.contains(entry)) || other.0.iter().any(|entry| self.contains(entry))
     }
 }

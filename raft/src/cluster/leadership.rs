@@ -40,7 +40,7 @@ use crate::{
 const LEADER_FITNESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
 const UNFIT_LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// How long a leader waits for a voter to confirm its new address. Older versions check it only once they lead.
+/// Timeout for a voter to confirm the leader's new address. Older versions check it only once they lead.
 const ADDRESS_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 const FIND_SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);

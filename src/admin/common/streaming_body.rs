@@ -11,7 +11,7 @@ use tokio::{runtime::Handle, sync::mpsc, time::timeout};
 
 const BODY_CHUNK_BYTES: usize = 256 << 10;
 const QUEUED_BODY_CHUNKS_MAX: usize = 4;
-/// How long a caller has to send a request's body, or to read a chunk of a response. A caller that has vanished would
+/// Timeout for receiving a request's body, and for sending a chunk of a response. A caller that has vanished would
 /// otherwise block every upgrade in place.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 

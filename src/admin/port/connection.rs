@@ -36,9 +36,9 @@ use crate::{
     tls::PortTls,
 };
 
-/// How long a caller has to send a request's headers, counted from the connect or from the previous response.
+/// Timeout for a request's headers, counted from the connect or from the previous response.
 const ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long in-flight responses may take to finish when the node shuts down.
+/// Timeout for in-flight responses when the node shuts down.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a lingering close. Closing a socket with unread input resets it, which can destroy the last response.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
