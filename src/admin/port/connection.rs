@@ -10,7 +10,10 @@
 use std::{
     convert::Infallible,
     io::{self, Cursor},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -144,14 +147,18 @@ impl AdminConnection {
         hold: UpgradeHold,
         idle_since: &mut Instant,
     ) -> io::Result<Option<IdleAdminConnection<S>>> {
-        let activity_before = self.slot.last_active();
+        let has_served = AtomicBool::new(false);
+        let service = service_fn(|request| {
+            has_served.store(true, Relaxed);
+            self.respond(request, hold.clone())
+        });
         let (reader, writer) = split(stream);
         let io = TokioIo::new(join(Cursor::new(unread).chain(reader), writer));
         // hyper's header timeout is its only way to stop between two requests without closing the connection.
         let mut http = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(Duration::ZERO)
-            .serve_connection(io, service_fn(|request| self.respond(request, hold.clone())))
+            .serve_connection(io, service)
             .with_upgrades();
         let shutdown_timeout = async {
             self.shutdown.cancelled().await;
@@ -161,7 +168,7 @@ impl AdminConnection {
             result = &mut http => result,
             () = shutdown_timeout => return Err(io::ErrorKind::TimedOut.into()),
         };
-        if self.slot.last_active() != activity_before {
+        if has_served.load(Relaxed) {
             *idle_since = Instant::now();
         }
 

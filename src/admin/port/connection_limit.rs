@@ -64,12 +64,6 @@ impl AdminConnectionTable {
 }
 
 impl AdminConnectionGuard {
-    /// A number that changes with each request.
-    pub fn last_active(&self) -> Option<u64> {
-        let table = self.connections.0.lock();
-        table.open.iter().find(|connection| connection.id == self.id).map(|connection| connection.last_active)
-    }
-
     pub fn record_request(&self) {
         let mut table = self.connections.0.lock();
         let now = table.next_activity_sequence();
