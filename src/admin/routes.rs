@@ -48,7 +48,7 @@ pub static ROUTES: &[Route] = &[
     read_route(Monitor, "/v1/cluster/history", &["consistency"], "Recent client counts for each node.",
         || get_route_with_schemas(client_count_history::get_client_count_history)).needs(Requirement::Process),
     read_route(Monitor, "/v1/events", &["type", "after", "follow"], "Streams cluster activity as server-sent events. All but node events require the `read` role.",
-        || get_route_with_schemas(event_stream::stream_cluster_events)).needs(Requirement::Readiness),
+        || get_route_with_schemas(event_stream::stream_cluster_events)).needs(Requirement::Readiness).without_delaying_upgrade(),
     read_route(Monitor, "/v1/gaps", &["after", "consistency"], "Sessions that were opened or resumed since a position.",
         || get_route_with_schemas(status::list_reconnect_gaps)),
     read_route(Monitor, "/v1/namespaces", &["limit", "after", "consistency"], "Namespaces with their counts.",
@@ -151,11 +151,11 @@ pub static ROUTES: &[Route] = &[
     mutating_route(Operate, POST, "/v1/nodes/{name}/drain", &["force"], "Takes a node out of service.", || post_route_with_schemas(node_actions::drain_node)),
     mutating_route(Operate, POST, "/v1/nodes/{name}/undrain", &[], "Returns a node to service.", || post_route_with_schemas(node_actions::undrain_node)),
     mutating_route(Operate, POST, "/v1/nodes/{name}/upgrade", &[], "Upgrades a node in place; its clients stay connected.",
-        || post_route_with_schemas(node_actions::upgrade_node)),
+        || post_route_with_schemas(node_actions::upgrade_node)).without_delaying_upgrade(),
     mutating_route(Operate, POST, "/v1/nodes/{name}/check", &[], "Checks the binary and settings with which a node would start, and reports what changes.",
         || post_route_with_schemas(node_actions::check_node_settings)),
     mutating_route(Operate, POST, "/v1/cluster/leader", &[], "Transfers leadership.", || post_route_with_schemas(node_actions::transfer_leadership)),
-    Route { method: Method::GET, path: "/v1/workers/link", role: Some(Worker), query: Some(&[]), requirement: Requirement::Service,
+    Route { method: Method::GET, path: "/v1/workers/link", role: Some(Worker), query: Some(&[]), requirement: Requirement::Service, delays_upgrade: true,
         summary: "Upgrades the connection to a worker link.", handler: || get_route_with_schemas(worker_link::open_worker_link) },
 ];
 

@@ -18,6 +18,8 @@ pub struct Route {
     pub(in crate::admin) query: Option<&'static [&'static str]>,
     /// Condition that the node must meet. Each constructor sets a default, which [`Route::needs`] overrides.
     pub(in crate::admin) requirement: Requirement,
+    /// True if an upgrade in place waits for the response. It cannot wait for an event stream, or for its own request.
+    pub(in crate::admin) delays_upgrade: bool,
     /// One sentence on the route's purpose, for the OpenAPI document.
     pub(in crate::admin) summary: &'static str,
     pub(in crate::admin) handler: fn() -> HandlerWithSchemas,
@@ -31,7 +33,16 @@ pub const fn monitoring_route(
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    Route { method: Method::GET, path, role, query: None, requirement: Requirement::Process, summary, handler }
+    Route {
+        method: Method::GET,
+        path,
+        role,
+        query: None,
+        requirement: Requirement::Process,
+        delays_upgrade: true,
+        summary,
+        handler,
+    }
 }
 
 pub const fn read_route(
@@ -43,7 +54,7 @@ pub const fn read_route(
 ) -> Route {
     let role = Some(role);
     let requirement = Requirement::State;
-    Route { method: Method::GET, path, role, query: Some(query), requirement, summary, handler }
+    Route { method: Method::GET, path, role, query: Some(query), requirement, delays_upgrade: true, summary, handler }
 }
 
 pub const fn mutating_route(
@@ -56,12 +67,17 @@ pub const fn mutating_route(
 ) -> Route {
     let role = Some(role);
     let requirement = Requirement::Membership;
-    Route { method, path, role, query: Some(query), requirement, summary, handler }
+    Route { method, path, role, query: Some(query), requirement, delays_upgrade: true, summary, handler }
 }
 
 impl Route {
     pub(in crate::admin) const fn needs(mut self, requirement: Requirement) -> Self {
         self.requirement = requirement;
+        self
+    }
+
+    pub(in crate::admin) const fn without_delaying_upgrade(mut self) -> Self {
+        self.delays_upgrade = false;
         self
     }
 
@@ -73,11 +89,6 @@ impl Route {
     /// True if the route takes `If-Match` and `If-None-Match`.
     pub(in crate::admin) fn is_conditional(&self) -> bool {
         self.method == Method::POST && self.path == "/v1/rooms/{room}/data"
-    }
-
-    /// True if an upgrade in place cannot wait for the response: an event stream, or the upgrade's own request.
-    pub(in crate::admin) fn lasts_until_upgrade(&self) -> bool {
-        matches!(self.path, "/v1/events" | "/v1/nodes/{name}/upgrade")
     }
 
     pub(in crate::admin) fn handler(&self) -> HandlerWithSchemas {

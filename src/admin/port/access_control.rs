@@ -17,7 +17,6 @@ use http::{HeaderMap, Method, StatusCode, header};
 use super::{change_tasks::ChangeTasks, connection::UpgradeHold, loopback_guard};
 use crate::{
     admin::{
-        api_description::route::Route,
         common::{caller::AdminCaller, mutation_helpers::AuditDetail, request_response::AdminFailure},
         monitoring::dashboard_page_and_cors,
         routes,
@@ -35,7 +34,7 @@ pub async fn authorize_admin_request(
     let required_role = routes::required_role(request.method(), route_path);
     let upgrade_hold = request.extensions().get::<UpgradeHold>().cloned();
     if let Some(hold) = &upgrade_hold
-        && routes::find_admin_route(request.method(), route_path).is_some_and(Route::lasts_until_upgrade)
+        && routes::find_admin_route(request.method(), route_path).is_some_and(|route| !route.delays_upgrade)
     {
         hold.release();
     }
