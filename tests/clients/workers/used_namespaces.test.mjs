@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { entryOf } from "../../../src/workers/npm/messaging/namespaces.js";
 import { http } from "../harness/http.mjs";
 import { Proxy } from "../harness/proxy.mjs";
+import { eventually } from "../harness/wait.mjs";
 import { withWorkers } from "./support/harness.mjs";
 
 /// A signal overtakes everything on a link with this delay.
@@ -15,7 +16,7 @@ const MODES = [
 
 const call = async ({ url }, ...action) => (await fetch(url, { method: "POST", body: JSON.stringify(action) })).json();
 
-/// A node logs a worker as late before it stops waiting for it.
+/// A node logs a worker as late when it stops waiting for it. The line may reach the file after the response.
 const wasLate = (node, { name }) => new RegExp(`no longer wait.*${name}\\b`).test(node.log());
 
 for (const [mode, recovery] of MODES) {
@@ -40,7 +41,9 @@ for (const [mode, recovery] of MODES) {
       assert.ok(!frozen.some((worker) => wasLate(node, worker)), node.log());
 
       await call(owner, "count", "/jobs-1", "room");
-      assert.ok(wasLate(node, frozen[1]), "a query waits for a worker that could have created its dynamic namespace");
+      await eventually("a query has waited for a worker that could have created its dynamic namespace", () =>
+        wasLate(node, frozen[1]),
+      );
     }),
   );
 
@@ -58,8 +61,9 @@ for (const [mode, recovery] of MODES) {
 
       async function assertSeen(t, ns, room) {
         const count = await call(owner, "count", ns, room);
-        if (wasLate(node, distant)) t.diagnostic("a worker was stalled");
-        else assert.equal(count, 1);
+        if (count === 1) return;
+        await eventually(`a stalled worker explains the count of ${count}`, () => wasLate(node, distant));
+        t.diagnostic("a worker was stalled");
       }
 
       await step("a dynamic namespace", async (t) => {
